@@ -11,6 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
+use maniac_disk::threads;
 use parking_lot::Mutex;
 
 use maniac_host::sessions::{MIRROR_LIMIT, Sessions};
@@ -84,10 +85,8 @@ impl Instance {
             route_servers: RouteServers::default(),
         });
         let weak = Arc::downgrade(&instance);
-        thread::Builder::new()
-            .name("maniac-reaper".to_string())
-            .spawn(move || reap(reaper, &weak, own))
-            .map_err(|error| Error::with_kind(Kind::Unavailable, format!("cannot start a thread: {error}")))?;
+        threads::spawn("maniac-reaper", move || reap(reaper, &weak, own))
+            .map_err(|error| Error::with_kind(Kind::Unavailable, error))?;
         Ok(instance)
     }
 

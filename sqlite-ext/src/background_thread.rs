@@ -1,10 +1,11 @@
 //! A thread that belongs to a connection, and ends with it.
 
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use maniac_base::Kind;
+use maniac_disk::threads;
 use parking_lot::{Condvar, Mutex};
 
 use crate::errors::{VfsError, VfsResult};
@@ -41,9 +42,12 @@ impl BackgroundThread {
     pub fn spawn(name: &str, run: impl FnOnce(&Control) + Send + 'static) -> VfsResult<BackgroundThread> {
         let control = Arc::<Control>::default();
         let shared = control.clone();
-        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || run(&shared));
-        let thread =
-            thread.map_err(|error| VfsError::new(Kind::Unavailable, format!("cannot start a thread: {error}")))?;
+        let thread = threads::spawn(name, move || {
+            if let Err(panic) = threads::catch(|| run(&shared)) {
+                *shared.last_error.lock() = Some(Kind::Internal.label(panic));
+            }
+        });
+        let thread = thread.map_err(|error| VfsError::new(Kind::Unavailable, error.to_string()))?;
         Ok(BackgroundThread { control, thread: Some(thread), process_id: std::process::id() })
     }
 }
@@ -56,8 +60,6 @@ impl Drop for BackgroundThread {
         }
         *self.control.is_stopping.lock() = true;
         self.control.stopped.notify_all();
-        if thread.join().is_err() {
-            tracing::warn!("a background thread has panicked");
-        }
+        drop(thread.join());
     }
 }

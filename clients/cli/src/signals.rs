@@ -7,6 +7,7 @@ use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use maniac_disk::threads;
 use sqlite_maniac::rusqlite::{Connection, InterruptHandle};
 
 use crate::failure::{Failure, INTERRUPTED, Result};
@@ -28,13 +29,14 @@ pub fn install() -> Result {
             std::process::exit(INTERRUPTED.into());
         }
         // An interrupt affects only a running statement, so it is repeated.
-        thread::spawn(|| {
+        let repeater = threads::spawn("maniac-signal", || {
             loop {
                 CONNECTIONS.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(InterruptHandle::interrupt);
                 SIGNALLED.notify_all();
                 thread::sleep(POLL_INTERVAL);
             }
         });
+if repeater.is_err() { std::process::exit(INTERRUPTED.into()); }
     };
     ctrlc::set_handler(on_signal).map_err(|error| Failure::new("unavailable", error))
 }

@@ -8,6 +8,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use maniac_disk::threads;
+
 use crate::failure::{Failure, Result};
 use crate::signals;
 
@@ -70,7 +72,8 @@ fn start<S: Supervised>(mut service: S, failure: Option<Failure>) -> S {
                 break;
             }
         }
-        let Err(next) = service.start() else { break };
+        let started = threads::catch(|| service.start()).map_err(|panic| Failure::new("internal", panic));
+let Err(next) = started.flatten() else { break };
         failure = Some(next);
     }
     service

@@ -3,10 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, OnceLock};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 use crate::exit::busy;
 use crate::sessions::Lease;
+use maniac_disk::threads;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Sql;
 use parking_lot::Mutex;
@@ -35,8 +36,8 @@ impl BackgroundStatement {
             if let Some(_busy) = busy() {
                 let must_stop = || flag.load(Ordering::Acquire) || busy().is_none();
                 let run = |statement: &Sql| session.run_cancellable(statement, &must_stop).map(drop);
-                let ran = statements.iter().try_for_each(run).and_then(|()| session.run("COMMIT"));
-                let error = ran.inspect_err(|_| drop(session.run("ROLLBACK"))).err();
+                let ran = threads::catch(|| statements.iter().try_for_each(run).and_then(|()| session.run("COMMIT")));
+                let error = ran.map_err(Error::source).flatten().inspect_err(|_| drop(session.run("ROLLBACK"))).err();
                 result.get_or_init(|| Mutex::new(error));
             }
             released.iter().for_each(drop);
@@ -48,7 +49,7 @@ impl BackgroundStatement {
                 None => std::mem::forget(session),
             }
         };
-        let thread = thread::Builder::new().name("maniac refresh".to_string()).spawn(work).map_err(Error::source)?;
+        let thread = threads::spawn("maniac refresh", work).map_err(Error::source)?;
         Ok(BackgroundStatement { outcome, is_cancelled, in_use: Some(in_use), thread: Some(thread) })
     }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak, mpsc};
 use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
+use maniac_disk::threads;
 use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::{Activity, Busy, Session, busy};
@@ -231,7 +232,7 @@ impl Lease {
             }
             None => std::mem::forget(session),
         };
-        std::thread::Builder::new().name("maniac check".to_string()).spawn(ask).map_err(Error::source)?;
+        threads::spawn("maniac check", ask).map_err(Error::source)?;
         Ok(answer)
     }
 }

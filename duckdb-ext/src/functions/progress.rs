@@ -6,6 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use maniac_disk::threads;
 use maniac_mirror::Mirror;
 
 /// The time before the first update, and between updates.
@@ -40,7 +41,7 @@ impl Progress {
             }
         };
         // If the thread cannot start, the load runs without progress output.
-        let thread = std::thread::Builder::new().name("maniac-progress".into()).spawn(report).ok()?;
+        let thread = threads::spawn("maniac-progress", report).ok()?;
         Some(Progress { stop: Some(stop), thread: Some(thread) })
     }
 }

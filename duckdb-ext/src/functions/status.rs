@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::instance::Instance;
+use maniac_disk::threads;
 use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::{AlteredColumn, MAX_POLL_INTERVAL, Mirror, State};
 use maniac_model::error::Result;
@@ -83,6 +84,7 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
         last_error = Some((error.kind(), error.to_string()));
         retry_ms = Some(maniac_model::source::now_ms() + MAX_POLL_INTERVAL.as_millis() as i64);
     }
+    last_error = last_error.or_else(|| Some((maniac_base::Kind::Internal, threads::first_panic()?.to_owned())));
     let (pending, since) = match report.state {
         State::Copying => (0, None),
         _ => mirror.source.pending(report.applied, MAX_COUNTED_LAG).unwrap_or((0, None)),

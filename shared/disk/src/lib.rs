@@ -13,6 +13,7 @@ mod access;
 pub mod os;
 #[cfg(feature = "sim")]
 pub mod sim;
+pub mod threads;
 mod whole;
 mod words;
 

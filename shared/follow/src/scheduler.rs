@@ -1,12 +1,11 @@
 //! Gives a follower a thread only while it has work. One thread checks all idle followers.
 
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use maniac_disk::Disk;
 use maniac_disk::os::Os;
+use maniac_disk::{Disk, threads};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// File events cause at most one step in this time.
@@ -117,8 +116,7 @@ impl<J: Job> Scheduled<J> {
     /// A job that ends or panics is dropped, which releases its locks.
     fn step(&self) -> Next {
         let mut job = self.job.lock();
-        let next = catch_unwind(AssertUnwindSafe(|| job.as_mut().map_or(Next::Never, J::step)));
-        let next = next.inspect_err(|_| tracing::error!("a follower's thread panicked")).unwrap_or(Next::Never);
+        let next = threads::catch(|| job.as_mut().map_or(Next::Never, J::step)).unwrap_or(Next::Never);
         job.take_if(|_| matches!(next, Next::Never));
         next
     }
@@ -132,7 +130,7 @@ impl<J: Job> IdleCheck for Scheduled<J> {
     fn check(self: Arc<Self>) {
         let Timing { has_thread, next_step, .. } = *self.timing.lock();
         let has_work = || self.job.try_lock().is_some_and(|mut job| job.as_mut().is_some_and(J::has_work));
-        if !has_thread && (next_step.is_some() || catch_unwind(AssertUnwindSafe(has_work)).unwrap_or(true)) {
+        if !has_thread && (next_step.is_some() || threads::catch(has_work).unwrap_or(true)) {
             self.wake(true);
         }
     }
@@ -149,7 +147,7 @@ static JOBS: Mutex<Jobs> = Mutex::new(Jobs { jobs: Vec::new(), timer: None });
 fn register(job: Weak<dyn IdleCheck>) -> io::Result<()> {
     let mut all = JOBS.lock();
     if all.timer != Some(Os.forks()) {
-        Os.spawn("maniac-poll", Box::new(check_idle_jobs))?;
+        Os.spawn("maniac-poll", Box::new(threads::restarting(check_idle_jobs)))?;
         *all = Jobs { jobs: Vec::new(), timer: Some(Os.forks()) };
     }
     all.jobs.push(job);

@@ -12,6 +12,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use maniac_base::Kind;
+use maniac_disk::threads;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, oneshot};
@@ -74,13 +75,16 @@ impl Server {
     fn spawn(listener: std::net::TcpListener, service: Service) -> io::Result<Server> {
         let url = format!("{}://{}", if service.tls.is_some() { "https" } else { "http" }, listener.local_addr()?);
         listener.set_nonblocking(true)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().thread_name("maniac-http").enable_all().build()?;
+        #[expect(clippy::disallowed_methods, reason = "its threads report panics")]
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime =
+            runtime.thread_name("maniac-http").on_thread_start(threads::report_panics).enable_all().build()?;
         let listener = {
             let _context = runtime.enter();
             TcpListener::from_std(listener)?
         };
         let (stop, stopped) = oneshot::channel();
-        let thread = thread::Builder::new().name("maniac-http".into()).spawn(move || {
+        let thread = threads::spawn("maniac-http", move || {
             runtime.spawn(accept(listener, Arc::new(service)));
             // The sender never sends. It is dropped.
             let _ = runtime.block_on(stopped);

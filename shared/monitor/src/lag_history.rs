@@ -1,11 +1,12 @@
 //! Samples the lag of each mirror in the background, so that the dashboard can show its past.
 
 use std::collections::{HashMap, VecDeque};
+use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
-use std::{io, thread};
 
+use maniac_disk::threads;
 use parking_lot::Mutex;
 
 use crate::observation::{Observer, text};
@@ -27,7 +28,7 @@ impl LagHistory {
     pub fn start(observer: Arc<dyn Observer>) -> io::Result<LagHistory> {
         let (series, (stop, stopped)) = (Arc::new(Mutex::new(Series::new())), mpsc::channel());
         let shared = series.clone();
-        thread::Builder::new().name("maniac-lag".into()).spawn(move || {
+        threads::spawn("maniac-lag", move || {
             loop {
                 record(&*observer, &shared);
                 if stopped.recv_timeout(SAMPLE_INTERVAL) != Err(RecvTimeoutError::Timeout) {

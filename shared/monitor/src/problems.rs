@@ -1,6 +1,7 @@
 //! Decides what is wrong with a mirror or a store, and what the user can do about it.
 
 use maniac_base::CODES;
+use maniac_disk::threads;
 use serde_json::Value;
 
 use crate::observation::{Observation, StoreStatus, text};
@@ -9,9 +10,9 @@ const MAX_OVERDUE_MS: u64 = 600_000;
 
 /// Something that has stopped, or keeps failing.
 pub struct Problem {
-    /// The mirror's name or the store's directory.
+    /// The mirror's name, the store's directory or the process id.
     pub subject: String,
-    /// One of `mirror`, `store`, `follower`, `backup` and `cluster`.
+    /// One of `mirror`, `store`, `follower`, `backup`, `cluster` and `process`.
     pub component: &'static str,
     /// What has happened. It never contains a row value.
     pub summary: String,
@@ -24,7 +25,13 @@ pub struct Problem {
 /// Returns the problems of all mirrors and stores. The process is healthy if there are none.
 pub fn problems(observation: &Observation) -> Vec<Problem> {
     let mirrors = observation.mirrors.iter().flat_map(mirror_problems);
-    mirrors.chain(observation.stores.iter().flat_map(store_problems)).collect()
+    // The process may have no store that reports the panic.
+    let is_unreported = |panic: &&str| observation.stores.iter().all(|status| status.store["thread_error"] != *panic);
+    let panic = threads::first_panic().filter(is_unreported).map(|panic| {
+        let (subject, advice) = (std::process::id().to_string(), advice_for("internal"));
+        Problem { subject, component: "process", summary: panic.to_owned(), detail: None, advice }
+    });
+    mirrors.chain(observation.stores.iter().flat_map(store_problems)).chain(panic).collect()
 }
 
 /// Returns the problems in a row of `maniac_status`. A paused mirror has none, because its user
@@ -78,6 +85,9 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
     }
     if let Some(error) = status.store["checkpoint_error"].as_str() {
         add("store", error, "Checkpoints fail, so the log grows. Check the disk, then call maniac_checkpoint.");
+    }
+    if let Some(error) = status.store["thread_error"].as_str() {
+        add("store", error, &advice_for("internal"));
     }
     if let Some(error) = status.remote["last_error"].as_str() {
         add("backup", error, "Check the bucket, its credentials and the network, then call maniac_wait_remote.");
@@ -139,6 +149,22 @@ mod tests {
         fn rows(&self, query: &Query<'_>) -> Result<Vec<Value>, Failure> {
             Ok(matches!(query, Query::Remote).then(|| self.0.clone()).into_iter().collect())
         }
+    }
+
+    #[test]
+    fn a_panic_in_the_background_is_one_problem_with_or_without_a_store() {
+        let components = |stores| -> Vec<_> {
+            problems(&Observation { stores, ..Observation::default() })
+                .iter()
+                .map(|problem| problem.component)
+                .collect()
+        };
+        assert!(components(vec![]).is_empty());
+        assert!(threads::spawn("faulty", || panic!("injected")).unwrap().join().is_err());
+        assert_eq!(components(vec![]), ["process"]);
+        let mut status = StoreStatus::read(&Bucket(Value::Null));
+        status.store = json!({"thread_error": threads::first_panic()});
+        assert_eq!(components(vec![status]), ["store"]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::TryFutureExt;
 use maniac_base::{BranchId, Version};
+use maniac_disk::threads;
 use maniac_log::{Durability, EntryCopy};
 use maniac_store::{Acknowledged, OnWritten, Store, StoreError, TaskLock};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -307,7 +308,7 @@ async fn restart_on_failure(raft: Raft, member: Weak<Member>) {
             }
         }
     };
-    if let Err(error) = std::thread::Builder::new().name("maniac-raft-heal".into()).spawn(restart) {
+    if let Err(error) = threads::spawn("maniac-raft-heal", restart) {
         tracing::warn!(%error, "cannot spawn the thread that restarts the node");
     }
 }
@@ -351,7 +352,9 @@ impl Member {
             Outcome::InDoubt => listener.decided(Err(CommitError::in_doubt(LEADERSHIP_LOST))),
         });
         // A new branch or tag takes the slow path, which checks that every node has its version.
-        if referenced_version(entry).is_none() && self.proposer.proposals().write(entry, durability, notify) {
+        // That path must drop `notify`, so that the wait ends if its task does.
+        let notify = referenced_version(entry).is_none().then_some(notify);
+        if notify.is_some_and(|notify| self.proposer.proposals().write(entry, durability, notify)) {
             return progress.follow(within, written);
         }
         let (proposer, entry) = (self.proposer.clone(), entry.clone());

@@ -4,15 +4,13 @@ use std::future::Future;
 use std::io;
 use std::sync::mpsc;
 
-use maniac_disk::os::ignore_broken_pipes;
 use maniac_store::StoreError;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Handle, Runtime};
 
 use crate::config::cluster_error;
 
 pub fn new_runtime(count: usize) -> io::Result<Runtime> {
-    let mut runtime = Builder::new_multi_thread();
-    runtime.worker_threads(count).thread_name("maniac-raft").on_thread_start(ignore_broken_pipes).enable_all().build()
+    maniac_remote::new_runtime("maniac-raft", count)
 }
 
 /// A runtime that shuts down without blocking, so it can be dropped on one of its own threads.

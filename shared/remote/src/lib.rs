@@ -27,6 +27,7 @@ pub use client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 pub use client::folder::Folder;
 pub use client::location::{asks_for_integrity_check, folder_url};
 pub use client::probe::{has_backup, probe};
+pub use client::runtime::new_runtime;
 pub use error::RemoteError;
 pub use restore::replica::{is_url, replica, replica_failure};
 pub use restore::staging::restore;

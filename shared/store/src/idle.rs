@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use maniac_crypto::GivenKey;
 use maniac_disk::os::Os;
+use maniac_disk::threads;
 use maniac_disk::{Disk, Stat};
 use maniac_log::{HEADER, SuspendedLog};
 use parking_lot::Mutex;
@@ -79,7 +80,8 @@ pub(crate) fn keep(directory: DirectoryId, state: &OpenState) {
     state.epochs.clear_past();
     let mut idle = IDLE.lock();
     // A forked child does not inherit the thread.
-    if idle.timer != Some(Os.forks()) && Os.spawn("maniac-idle", Box::new(close_expired)).is_err() {
+    if idle.timer != Some(Os.forks()) && Os.spawn("maniac-idle", Box::new(threads::restarting(close_expired))).is_err()
+    {
         return;
     }
     idle.timer = Some(Os.forks());

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use maniac_base::Version;
-use maniac_disk::Disk;
+use maniac_disk::{Disk, threads};
 use maniac_log::Log;
 use parking_lot::Mutex;
 
@@ -57,7 +57,9 @@ impl CheckpointScheduler {
             }
             if let Some(store) = store.upgrade() {
                 let began = clock.monotonic_ns();
-                checkpoint(&store);
+                if let Err(panic) = threads::catch(|| checkpoint(&store)) {
+                    *scheduler.failure.lock() = Some((clock.monotonic_ns(), panic));
+                }
                 let ended = clock.monotonic_ns();
                 let pause = (Duration::from_nanos(ended - began) * PAUSE_FACTOR).max(MIN_CHECKPOINT_PAUSE);
                 scheduler.next_start_ns.store(ended + pause.as_nanos() as u64, Release);
@@ -167,6 +169,18 @@ impl<S: Send + Sync + 'static> ReencryptionScheduler<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_checkpoint_that_panics_is_a_failure_and_can_be_retried() {
+        let (scheduler, store) = (Arc::<CheckpointScheduler>::default(), Arc::new(()));
+        let disk: Arc<dyn Disk> = Arc::new(maniac_disk::os::Os);
+        scheduler.spawn(&disk, &store, |_| panic!("injected"));
+        while Arc::strong_count(&scheduler) > 1 {
+            disk.sleep(Duration::from_millis(1));
+        }
+        assert!(!scheduler.is_running());
+        assert!(scheduler.last_error().unwrap().contains("\"maniac-checkpoint\" has panicked"));
+    }
 
     #[test]
     fn free_space_is_measured_once_for_each_mib_of_log() {

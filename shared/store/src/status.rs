@@ -47,6 +47,8 @@ pub struct Status {
     pub page_images: u64,
     /// The error of this process's last automatic checkpoint, if it failed.
     pub checkpoint_error: Option<String>,
+    /// The first panic of any background thread of this process.
+    pub thread_error: Option<&'static str>,
 }
 
 /// The part of a [`Status`] that describes the history. Sizes are in bytes.
@@ -121,6 +123,7 @@ impl Status {
             index_bytes: index.memory() as u64,
             page_images: index.page_images() as u64,
             checkpoint_error: store.checkpoint_scheduler().last_error(),
+            thread_error: maniac_disk::threads::first_panic(),
         })
     }
 }

@@ -103,8 +103,9 @@ impl Destination {
 pub struct Executor(Runtime);
 
 impl Executor {
-    fn new() -> Result<Executor> {
-        Ok(Executor(Builder::new_multi_thread().worker_threads(1).enable_all().build()?))
+#[expect(clippy::disallowed_methods, reason = "its threads report panics")]
+    pub fn new() -> Result<Executor> {
+        Ok(Executor(Builder::new_multi_thread().worker_threads(1).on_thread_start(maniac_disk::threads::report_panics).enable_all().build()?))
     }
 
     /// Returns the future's output, or fails after a signal.

@@ -13,6 +13,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use maniac_disk::threads;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{literal, sql};
 use parking_lot::Mutex;
@@ -71,10 +72,9 @@ impl CatalogWatches {
             return Ok(None);
         }
         let watch = Arc::new(CatalogWatch::default());
-        let (watchdog, weak) = (Watchdog::new(sessions, lake, database, timeout()?), Arc::downgrade(&watch));
+        let (mut watchdog, weak) = (Watchdog::new(sessions, lake, database, timeout()?), Arc::downgrade(&watch));
         watches.insert(database.to_lowercase(), weak.clone());
-        let thread = std::thread::Builder::new().name("maniac catalog".to_string());
-        thread.spawn(move || watchdog.run(&weak)).map_err(Error::source)?;
+        threads::spawn("maniac catalog", threads::restarting(move || watchdog.run(&weak))).map_err(Error::source)?;
         Ok(Some(watch))
     }
 }

@@ -6,6 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use maniac_disk::os::{SocketWait, thread_id};
+use maniac_disk::threads;
 use maniac_model::error::Result;
 use maniac_model::sql::{literal, sql};
 
@@ -50,7 +51,7 @@ impl Probe {
             let session = sessions.upgrade()?.lease().ok()?;
             Some(inquire(&session, &database, timeout, &shared))
         };
-        let thread = thread::Builder::new().name("maniac probe".to_string()).spawn(run).ok()?;
+        let thread = threads::spawn("maniac probe", run).ok()?;
         Some(Probe { since: Instant::now(), progress, thread })
     }
 

@@ -65,7 +65,7 @@ impl Watchdog {
     }
 
     /// Runs until the watch is dropped and the last probe has ended.
-    pub fn run(mut self, watch: &Weak<CatalogWatch>) {
+    pub fn run(&mut self, watch: &Weak<CatalogWatch>) {
         let _span = tracing::error_span!("catalog", database = self.lake).entered();
         while watch.strong_count() > 0 || self.probe.is_some() {
             let (id, is_in_use) = (watch.as_ptr().addr(), watch.strong_count() > 0);

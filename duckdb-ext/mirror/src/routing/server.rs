@@ -8,6 +8,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use maniac_disk::os::{LocalListener, LocalStream};
+use maniac_disk::threads;
 use maniac_host::Activity;
 use maniac_host::sessions::Sessions;
 use maniac_model::error::{Error, Result};
@@ -76,7 +77,8 @@ impl RouteServer {
             bound => bound.map_err(|error| Error::source(format!("cannot listen for routed queries: {error}")))?.into(),
         });
         let mut server = RouteServer { shared: shared.clone(), listener: listener.clone(), thread: None };
-        server.thread = Some(spawn(move || shared.listen(&name, &listener)).map_err(Error::source)?);
+        server.thread =
+            Some(spawn(threads::restarting(move || shared.listen(&name, &listener))).map_err(Error::source)?);
         Ok(server)
     }
 }
@@ -95,7 +97,7 @@ impl Shared {
         self.is_stopping.load(Ordering::Acquire)
     }
 
-    fn listen(self: Arc<Self>, name: &str, listener: &OnceLock<LocalListener>) {
+    fn listen(self: &Arc<Self>, name: &str, listener: &OnceLock<LocalListener>) {
         let mut last_tick = Instant::now();
         while !self.is_stopping() {
             if last_tick.elapsed() >= TICK {
@@ -137,6 +139,7 @@ impl Shared {
         let (activity, is_prepared, (sender, receiver)) =
             (&Arc::<Activity>::default(), &AtomicBool::new(false), mpsc::channel());
         let work = move || {
+            threads::report_panics();
             let prepared = self.executor.prepare(request, deadline);
             is_prepared.store(true, Ordering::Release);
             drop(sender.send(prepared.and_then(|query| {
@@ -180,5 +183,5 @@ fn builder() -> thread::Builder {
 }
 
 fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
-    builder().spawn(work)
+    threads::spawn_with(builder(), work)
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
+use maniac_disk::threads;
 use maniac_host::busy;
 use maniac_model::backoff::Backoff;
 use maniac_model::error::{Error, Result};
@@ -161,8 +162,7 @@ impl TenantSet {
                 };
             }
         };
-        let thread = thread::Builder::new().name(name.into()).spawn(run);
-        self.threads.lock().push(thread.map_err(|error| Error::input(format!("cannot start a thread: {error}")))?);
+        self.threads.lock().push(threads::spawn(name, threads::restarting(run)).map_err(Error::source)?);
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use maniac_disk::threads;
 use maniac_host::sessions::Sessions;
 use maniac_model::error::{Error, Result};
 
@@ -20,7 +21,6 @@ pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, pipeline: Pipeline)
         worker.run(None);
         worker.finish(None);
     };
-    let thread = std::thread::Builder::new().name(format!("maniac {}", mirror.name)).spawn(run);
-    mirror.set_thread(thread.map_err(|error| Error::input(format!("cannot start a thread: {error}")))?);
+    mirror.set_thread(threads::spawn(&format!("maniac {}", mirror.name), run).map_err(Error::source)?);
     Ok(())
 }

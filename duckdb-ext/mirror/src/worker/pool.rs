@@ -15,6 +15,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use maniac_disk::os::thread_cpu_time;
+use maniac_disk::threads;
 use maniac_host::busy;
 use maniac_host::sessions::{Lease, Sessions};
 use maniac_model::error::{Error, Result};
@@ -84,13 +85,12 @@ impl WorkerPool {
             pool.spawn("maniac-tenants", move || queue.serve(session))?;
         }
         let queue = pool.queue.clone();
-        pool.spawn("maniac-watcher", move || queue.watch())?;
+        pool.spawn("maniac-watcher", threads::restarting(move || queue.watch()))?;
         Ok(pool)
     }
 
     fn spawn(&self, name: &str, run: impl FnOnce() + Send + 'static) -> Result<()> {
-        let thread = thread::Builder::new().name(name.into()).spawn(run);
-        self.threads.lock().push(thread.map_err(|error| Error::input(format!("cannot start a thread: {error}")))?);
+        self.threads.lock().push(threads::spawn(name, run).map_err(Error::source)?);
         Ok(())
     }
 

@@ -1,11 +1,11 @@
 //! Carries out the scheduler's actions and the callers' commands, and publishes the results.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
 use maniac_disk::os::{ReopenGuard, lower_thread_priority, thread_cpu_time};
+use maniac_disk::threads;
 use maniac_host::busy;
 use maniac_host::sessions::{Lease, Sessions};
 use maniac_model::error::{Error, Result};
@@ -126,7 +126,7 @@ impl Worker {
         let (sink, mut session) = (self.pipeline.applier.context().sink, session.take());
         session.set_activity(self.mirror.activity.get_or_init(Arc::default).clone());
         *sink.session_mut() = session;
-        busy().inspect(|_| sink.configure_session());
+        busy().inspect(|_| drop(threads::catch(|| sink.configure_session())));
     }
 
     /// Runs until the turn ends, and returns the events that call for the next one. Returns `None`
@@ -134,7 +134,7 @@ impl Worker {
     pub fn run(&mut self, turn: Option<Turn>) -> Option<Wakeup> {
         let _span = span(&self.mirror).entered();
         self.turn = turn;
-        let outcome = catch_unwind(AssertUnwindSafe(|| self.run_until_parked()));
+        let outcome = threads::catch(|| self.run_until_parked());
         self.has_panicked = outcome.is_err();
         outcome.ok().flatten()
     }
@@ -555,7 +555,7 @@ impl Worker {
         let sessions = sessions.upgrade();
         let (may_call, work) = (busy(), sessions.as_ref().and_then(|sessions| sessions.work()));
         if work.is_some() && !has_panicked {
-            match catch_unwind(AssertUnwindSafe(|| pipeline.detach())) {
+            match threads::catch(|| pipeline.detach()) {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => mirror.update(|report| report.set_last_error(&error)),
                 Err(_) => has_panicked = true,
@@ -569,14 +569,13 @@ impl Worker {
             *returned = pipeline.applier.context().sink.session_mut().take();
         }
         match may_call {
-            Some(_busy) => drop(pipeline),
+            Some(_busy) => has_panicked |= threads::catch(|| drop(pipeline)).is_err(),
             None => std::mem::forget(pipeline),
         }
         drop((work, lake, reopen_guard));
         mirror.update(|report| {
             report.state = State::Detached;
             if has_panicked {
-                tracing::error!("the mirror's thread panicked");
                 report.record_error(&Error::source("the mirror's thread panicked; this is a defect"));
             }
         });

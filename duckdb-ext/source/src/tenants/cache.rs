@@ -5,6 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use maniac_disk::os::thread_cpu_time;
+use maniac_disk::threads;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Source;
 use parking_lot::Mutex;
@@ -39,7 +40,7 @@ impl SourceCache {
                 thread::sleep((cpu_time * PAUSE_PER_CPU_TIME).clamp(MIN_PAUSE, MAX_PAUSE));
             }
         };
-        thread::Builder::new().name("maniac-sources".into()).spawn(monitor).map_err(Error::source)?;
+        threads::spawn("maniac-sources", threads::restarting(monitor)).map_err(Error::source)?;
         Ok(cache)
     }
 

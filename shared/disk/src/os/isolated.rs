@@ -9,7 +9,6 @@ use std::mem::ManuallyDrop;
 use std::os::fd::{FromRawFd, IntoRawFd, RawFd};
 use std::path::Path;
 use std::sync::mpsc;
-use std::thread;
 
 use parking_lot::Mutex;
 
@@ -47,7 +46,7 @@ impl Table {
                 queue.into_iter().for_each(|job| job());
             }
         };
-        thread::Builder::new().name("maniac-files".into()).spawn(serve).ok()?;
+        crate::threads::spawn("maniac-files", serve).ok()?;
         has_started.recv().ok()?.then(|| Table { jobs, forks: forks() })
     }
 

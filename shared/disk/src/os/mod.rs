@@ -180,7 +180,7 @@ impl Disk for Os {
     }
 
     fn spawn(&self, name: &str, run: Box<dyn FnOnce() + Send>) -> io::Result<()> {
-        std::thread::Builder::new().name(name.into()).spawn(run).map(drop)
+        crate::threads::spawn(name, run).map(drop)
     }
 }
 

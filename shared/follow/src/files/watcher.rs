@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_disk::Disk;
 use maniac_disk::os::{Change, ChangeQueue, Interest, Os, WatchId, shorten_time_slice};
+use maniac_disk::{Disk, threads};
 use parking_lot::Mutex;
 
 use crate::files::app_file::{AppFile, Role};
@@ -174,7 +174,7 @@ impl Watcher {
         let (ordered, urgent) = (ChangeQueue::new()?, ChangeQueue::new()?);
         let watcher = Arc::new(Watcher { ordered, urgent, routes: Mutex::default(), forks: Os.forks() });
         let running = watcher.clone();
-        Os.spawn("maniac-watch", Box::new(move || running.run()))?;
+        Os.spawn("maniac-watch", Box::new(threads::restarting(move || running.run())))?;
         // A forked child must not drop its parent's subscribers.
         std::mem::forget(shared.replace(watcher.clone()));
         Ok(watcher)

@@ -38,6 +38,7 @@ pub const STORE: Relation = Relation {
         ("min_free_bytes", Type::Integer),
         ("oldest_version", Type::Integer),
         ("oldest_time", Type::Time),
+        ("thread_error", Type::Text),
     ],
 };
 
@@ -73,6 +74,7 @@ pub fn store(store: &Arc<Store>, branch: BranchId, version: Version) -> Result<R
         Field::count(status.history.min_free_bytes),
         Field::count(status.history.oldest_version.0),
         Field::Time(status.history.oldest_ms),
+        status.thread_error.map_or(Field::Null, Field::text),
     ];
     Ok(Box::new(std::iter::once(Ok(row))))
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::mpsc;
 
 use futures_channel::oneshot;
+use maniac_disk::threads;
 
 /// A blocking disk operation.
 pub type Job = Box<dyn FnOnce() + Send>;
@@ -26,7 +27,7 @@ impl WorkerThread {
     pub fn new() -> io::Result<WorkerThread> {
         let (sender, jobs) = mpsc::channel::<Job>();
         let run = move || jobs.into_iter().for_each(|job| job());
-        std::thread::Builder::new().name("maniac-raft-disk".into()).spawn(run)?;
+        threads::spawn("maniac-raft-disk", run)?;
         Ok(WorkerThread(sender))
     }
 }

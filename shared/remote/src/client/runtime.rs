@@ -30,19 +30,31 @@ pub fn install_tls_provider() {
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
+/// Starts a runtime for network requests.
+///
+/// # Errors
+/// Fails if the operating system lacks the resources.
+#[expect(clippy::disallowed_methods, reason = "its threads report panics")]
+pub fn new_runtime(name: &str, thread_count: usize) -> std::io::Result<Runtime> {
+    let prepare = || {
+        ignore_broken_pipes();
+        maniac_disk::threads::report_panics();
+    };
+    Builder::new_multi_thread()
+        .worker_threads(thread_count)
+        .thread_name(name)
+        .on_thread_start(prepare)
+        .enable_all()
+        .build()
+}
+
 fn runtime() -> std::io::Result<Arc<Runtime>> {
     let mut running = RUNTIME.lock();
     let forks = Os.forks();
     if let Some(threads) = running.as_ref().filter(|threads| threads.forks == forks) {
         return Ok(threads.runtime.clone());
     }
-    let begun = Builder::new_multi_thread()
-        .worker_threads(THREADS)
-        .thread_name("maniac-remote")
-        .on_thread_start(ignore_broken_pipes)
-        .enable_all()
-        .build()?;
-    let begun = Arc::new(begun);
+    let begun = Arc::new(new_runtime("maniac-remote", THREADS)?);
     if let Some(parents) = running.replace(ProcessRuntime { forks, runtime: begun.clone() }) {
         // Dropping the parent's runtime would wait for threads that this process does not have.
         std::mem::forget(parents);
@@ -79,6 +91,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_task_that_panics_is_reported_and_ends_the_wait() {
+        assert!(sync_await::<()>(async { panic!("injected") }, &|| true).is_err());
+        assert!(maniac_disk::threads::first_panic().is_some());
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the runtime is the host's")]
     fn waits_inside_another_runtime() {
         let hosts = Builder::new_current_thread().enable_all().build().unwrap();
         let answer = hosts.block_on(async { sync_await(async { 7 }, &|| true) });

@@ -14,6 +14,7 @@ use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use maniac_base::{Kind, Version, checksum};
+use maniac_disk::threads;
 use maniac_disk::{Disk, Locks, Open};
 use maniac_log::{LogError, Segment};
 use maniac_store::{GivenKey, KeyChoice, LogPiece, LogPosition, OpenOptions, Store, StoreError, Task, TaskLock};
@@ -92,8 +93,13 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     drop(guard);
     FOLLOWED.lock().insert(location.to_owned(), Arc::downgrade(&store));
     let reader = Arc::downgrade(&store);
+    let run = move || {
+        if let Err(panic) = threads::catch(|| follower.run(&reader)) {
+            record_failure(&*host_disk(), &path, Some(&RemoteError::Refused { reason: panic }));
+        }
+    };
     // Without the thread, the replica stays at its current version.
-    if let Err(error) = disk.spawn("maniac-follow", Box::new(move || follower.run(&reader))) {
+    if let Err(error) = disk.spawn("maniac-follow", Box::new(run)) {
         tracing::warn!(%error, "cannot start the replica thread");
     }
     Ok(store)

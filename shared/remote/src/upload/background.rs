@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
 use maniac_base::{Kind, Version};
-use maniac_disk::Disk;
+use maniac_disk::{Disk, threads};
 use maniac_store::{LogPosition, Remote, RemoteSetting, Store, Task, TaskLock, UploadProgress};
 use parking_lot::{Condvar, Mutex};
 
@@ -375,7 +375,29 @@ impl Watched for Upload {
             || uploader.has_compaction_due(&store)
     }
 
+    /// After a panic, a new upload replaces this one, whose state may be inconsistent.
     fn run(self: Arc<Self>) {
+        let Err(panic) = threads::catch(|| self.clone().upload_until_idle()) else { return };
+        let record = |store: Arc<Store>| -> Result<(), RemoteError> {
+            let _lock = lock_task(self.bucket.disk(), store.path(), Task::Upload, WAITING, &|| true)?;
+            let before = store.upload_state().progress()?;
+            Ok(store.upload_state().set_progress(&UploadProgress {
+                failures: before.failures + 1,
+                error: Some(panic),
+                ..before
+            })?)
+        };
+        let recorded = self.store.upgrade().map_or(Ok(()), record);
+        self.bucket.disk().sleep(threads::RESTART_DELAY);
+        RUNNING.lock().retain(|upload| !Arc::ptr_eq(upload, &self));
+        if let Err(error) = recorded.and(self.store.upgrade().as_ref().map_or(Ok(()), resume)) {
+            tracing::warn!(%error, "cannot recover from a panic of the upload");
+        }
+    }
+}
+
+impl Upload {
+    fn upload_until_idle(self: Arc<Self>) {
         let mut pause = MIN_BACKOFF;
         while let Some(store) = self.store.upgrade() {
             if store.check_process().is_err() || !self.is_registered() {
@@ -433,9 +455,7 @@ impl Watched for Upload {
         }
         RUNNING.lock().retain(|upload| !Arc::ptr_eq(upload, &self));
     }
-}
 
-impl Upload {
     /// Sends until the bucket has `head`.
     fn drain(&self, store: &Arc<Store>, head: Version) -> Result<(), RemoteError> {
         let refused = |reason: &str| Err(RemoteError::Refused { reason: reason.into() });

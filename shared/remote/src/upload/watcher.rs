@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_disk::Disk;
 use maniac_disk::os::Os;
+use maniac_disk::{Disk, threads};
 use parking_lot::Mutex;
 
 /// The interval at which an idle upload is checked for new commits.
@@ -40,7 +40,7 @@ pub fn park(task: Arc<dyn Watched>) -> bool {
     if parked.watcher != Some(Os.forks()) {
         // A forked child must neither run nor close the tasks of its parent.
         std::mem::forget(std::mem::take(&mut parked.tasks));
-        if Os.spawn("maniac-watch", Box::new(watch)).is_err() {
+        if Os.spawn("maniac-watch", Box::new(threads::restarting(watch))).is_err() {
             return false;
         }
         parked.watcher = Some(Os.forks());
@@ -72,7 +72,7 @@ fn watch() {
         parked.tasks.rotate_left(FULL_CHECKS.min(tasks.len()));
         drop(parked);
         for (index, task) in tasks.into_iter().enumerate() {
-            if task.has_urgent_work() || index < FULL_CHECKS && task.has_work() {
+            if task.has_urgent_work() || index < FULL_CHECKS && threads::catch(|| task.has_work()).unwrap_or(true) {
                 wake(task);
             }
         }
