@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Kind, Version};
+use maniac_cluster::{Location, open_read_replica};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
 use maniac_follow::FileFollower;
 use maniac_history::relations;
 use maniac_history::{HistoryError, Stream};
-use maniac_raft::{Location, open_read_replica};
 use maniac_store::{KeyChoice, LogError, Snapshot, Store, StoreError};
 use parking_lot::RwLock;
 

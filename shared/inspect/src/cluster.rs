@@ -24,7 +24,7 @@ pub const CLUSTER: Relation = Relation {
 /// # Errors
 /// `Cluster` if the process that runs the node does not respond in time.
 pub fn cluster(store: &Store) -> Result<Rows, StoreError> {
-    let (head, nodes) = (store.head(), maniac_raft::nodes(store)?);
+    let (head, nodes) = (store.head(), maniac_cluster::nodes(store)?);
     let number = |number: Option<u64>| number.map_or(Field::Null, |number| Field::Integer(number as i64));
     let rows = nodes.into_iter().map(move |node| {
         Ok(vec![

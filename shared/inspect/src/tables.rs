@@ -63,7 +63,7 @@ impl StoreReader for StoreTables {
     }
 
     fn is_node(&self) -> bool {
-        maniac_raft::is_node(&self.store)
+        maniac_cluster::is_node(&self.store)
     }
 
     fn rows(&self, query: &Query<'_>) -> Result<Vec<Value>, Failure> {

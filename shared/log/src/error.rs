@@ -151,7 +151,9 @@ pub enum LogError {
         path: PathBuf,
     },
     /// The log belongs to a cluster, so only Raft may append to it.
-    #[error("{path} is a node of a cluster: only SQLite with Maniac's extension can write to it")]
+    #[error(
+        "{path} is a node of a cluster: only SQLite with Maniac's extension can write to it, if that has the feature `raft`"
+    )]
     Replica {
         /// The affected file or store.
         path: PathBuf,

@@ -1,6 +1,6 @@
 //! Declares the scalar functions, for registration and for `maniac_functions`.
 
-use maniac_raft::ChangeKind;
+use maniac_cluster::ChangeKind;
 use rusqlite::types::Value;
 
 use super::function::{Access, Function};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use maniac_raft::{ChangeKind, Config};
+use maniac_cluster::{ChangeKind, Config};
 use maniac_store::CommitId;
 use rusqlite::Result;
 use rusqlite::functions::Context;
@@ -21,7 +21,7 @@ pub fn create(context: &Context<'_>) -> Result<i64> {
     let config: String = context.get(0)?;
     with_store(context, |database| {
         let config = Config::parse(&config)?;
-        maniac_raft::create(database.store(), &config)?;
+        maniac_cluster::create(database.store(), &config)?;
         database.store().replication_target().stand_by()?;
         Ok(config.id as i64)
     })
@@ -41,10 +41,10 @@ pub fn start(context: &Context<'_>) -> Result<i64> {
     let config: String = context.get(0)?;
     with_store(context, |database| {
         let config = Config::parse(&config)?;
-        if let Some(store) = maniac_raft::prepare_to_join(database.store(), &config)? {
+        if let Some(store) = maniac_cluster::prepare_to_join(database.store(), &config)? {
             database.switch_store(store);
         }
-        maniac_raft::start(database.store(), &config)?;
+        maniac_cluster::start(database.store(), &config)?;
         database.store().replication_target().stand_by()?;
         Ok(config.id as i64)
     })
@@ -64,7 +64,7 @@ pub fn change(context: &Context<'_>, kind: ChangeKind) -> Result<i64> {
     let address: String = if context.len() > 1 { context.get(1)? } else { String::new() };
     let should_continue = should_continue(context)?;
     with_store(context, |database| {
-        Ok(maniac_raft::change(database.store(), (kind, id as u64, &address), &should_continue)?)
+        Ok(maniac_cluster::change(database.store(), (kind, id as u64, &address), &should_continue)?)
     })?;
     Ok(id)
 }
@@ -87,7 +87,7 @@ pub fn stop(context: &Context<'_>) -> Result<bool> {
         if database.store().cluster_node().is_leader() {
             finish_uploads(database.store());
         }
-        Ok(maniac_raft::stop(database.store())?)
+        Ok(maniac_cluster::stop(database.store())?)
     })
 }
 

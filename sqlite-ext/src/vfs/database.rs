@@ -95,7 +95,8 @@ impl Database {
                 Store::open_with(&request.path, options, &request.key)?
             }
         };
-        maniac_raft::attach(&store);
+        maniac_cluster::check_supported(&store)?;
+        maniac_cluster::attach(&store);
         if let Err(error) = maniac_remote::resume(&store) {
             tracing::warn!(%error, "cannot start the uploader");
             warn(&format!("cannot upload {}: {error}", store.path().display()));
@@ -135,7 +136,7 @@ impl Database {
 
     /// Switches to the store that replaced the empty one when it joined a cluster.
     pub fn switch_store(&mut self, store: Arc<Store>) {
-        maniac_raft::attach(&store);
+        maniac_cluster::attach(&store);
         let target = Target { branch: BranchId::MAIN, at: None, read_only: false };
         let staleness = *self.connection.max_staleness();
         self.connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);

@@ -1,0 +1,89 @@
+//! Stands in for the items of `maniac-raft` that the hosts use. That crate documents them.
+
+use std::sync::Arc;
+
+use maniac_store::{KeyChoice, Store, StoreError};
+
+type Result<T> = std::result::Result<T, StoreError>;
+
+fn refuse<T>(what: &str) -> Result<T> {
+    let reason =
+        format!("{what} needs the Cargo feature `raft`, which this build of Maniac lacks: use a default build");
+    Err(StoreError::BadNode { reason })
+}
+
+pub enum ChangeKind {
+    AddVoter,
+    AddLearner,
+    Remove,
+    Promote,
+    TransferLeader,
+}
+
+pub struct Config {
+    pub id: u64,
+}
+
+impl Config {
+    pub fn parse(_: &str) -> Result<Config> {
+        refuse("running a node")
+    }
+}
+
+pub struct Location {
+    pub branch: Option<String>,
+}
+
+impl Location {
+    pub fn parse(text: &str) -> Result<Option<Location>> {
+        if text.starts_with("maniac://") { refuse("a maniac:// URL") } else { Ok(None) }
+    }
+}
+
+pub struct MemberState {
+    pub id: u64,
+    pub address: String,
+    pub role: String,
+    pub is_here: bool,
+    pub term: u64,
+    pub version: Option<u64>,
+    pub silent_ms: Option<u64>,
+}
+
+pub fn is_node(store: &Store) -> bool {
+    store.is_replica() && store.disk().stat(&store.path().join("NODE")).is_ok()
+}
+
+/// Refuses readers of a node too, because they could not confirm that they see the latest commit.
+pub fn check_supported(store: &Store) -> Result<()> {
+    if is_node(store) { refuse(&format!("{} is a node of a cluster, and", store.path().display())) } else { Ok(()) }
+}
+
+/// Without a cluster attached, a node's store refuses every commit.
+pub fn attach(_: &Store) {}
+
+pub fn nodes(store: &Store) -> Result<Vec<MemberState>> {
+    check_supported(store).map(|()| Vec::new())
+}
+
+pub use start as create;
+
+pub fn start(_: &Store, _: &Config) -> Result<()> {
+    refuse("running a node")
+}
+
+pub fn prepare_to_join(_: &Store, _: &Config) -> Result<Option<Arc<Store>>> {
+    refuse("joining a cluster")
+}
+
+pub fn stop(_: &Store) -> Result<bool> {
+    refuse("stopping a node")
+}
+
+pub fn change(_: &Store, _: (ChangeKind, u64, &str), _: &dyn Fn() -> bool) -> Result<()> {
+    refuse("changing a cluster")
+}
+
+pub fn open_read_replica(_: &Location, _: &KeyChoice) -> Result<Arc<Store>> {
+    refuse("a read replica")
+}
