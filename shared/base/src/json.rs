@@ -4,8 +4,7 @@ use std::fmt::Write;
 
 use crate::Value;
 
-/// Builds a JSON object. Integers and reals keep every digit. A blob becomes a string with SQLite's
-/// literal (`x'0A1B'`), and infinities become the strings `Infinity` and `-Infinity`.
+/// Builds a JSON object, whose values are written by [`push_json`].
 #[derive(Default)]
 pub struct JsonObject(String);
 
@@ -15,24 +14,30 @@ impl JsonObject {
         self.0.push(if self.0.is_empty() { '{' } else { ',' });
         push_string(&mut self.0, name);
         self.0.push(':');
-        match value {
-            Value::Null => self.0.push_str("null"),
-            Value::Integer(number) => push(&mut self.0, format_args!("{number}")),
-            Value::Real(number) if number.is_finite() => push(&mut self.0, format_args!("{number:?}")),
-            Value::Real(number) => self.0.push_str(if *number > 0.0 { "\"Infinity\"" } else { "\"-Infinity\"" }),
-            Value::Text(text) => push_string(&mut self.0, &String::from_utf8_lossy(text)),
-            Value::Blob(bytes) => {
-                self.0.push_str("\"x'");
-                bytes.iter().for_each(|byte| push(&mut self.0, format_args!("{byte:02X}")));
-                self.0.push_str("'\"");
-            }
-        }
+        push_json(&mut self.0, value);
     }
 
     /// Returns the text of the object.
     pub fn finish(mut self) -> String {
         self.0.push_str(if self.0.is_empty() { "{}" } else { "}" });
         self.0
+    }
+}
+
+/// Appends a value. Integers and reals keep every digit. A blob becomes a string with SQLite's
+/// literal (`x'0A1B'`), and infinities become the strings `Infinity` and `-Infinity`.
+pub fn push_json(out: &mut String, value: &Value<'_>) {
+    match value {
+        Value::Null => out.push_str("null"),
+        Value::Integer(number) => push(out, format_args!("{number}")),
+        Value::Real(number) if number.is_finite() => push(out, format_args!("{number:?}")),
+        Value::Real(number) => out.push_str(if *number > 0.0 { "\"Infinity\"" } else { "\"-Infinity\"" }),
+        Value::Text(text) => push_string(out, &String::from_utf8_lossy(text)),
+        Value::Blob(bytes) => {
+            out.push_str("\"x'");
+            bytes.iter().for_each(|byte| push(out, format_args!("{byte:02X}")));
+            out.push_str("'\"");
+        }
     }
 }
 

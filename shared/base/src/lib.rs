@@ -18,7 +18,7 @@ mod varint;
 pub use alias::Alias;
 pub use checksum::{Checksum, checksum};
 pub use ids::{BranchId, PageNo, StoreId, Term, Version};
-pub use json::JsonObject;
+pub use json::{JsonObject, push_json};
 pub use kind::{CODES, Codes, Kind};
 pub use pages::{PageError, PageErrorKind, PageSource};
 pub use redact::redact;

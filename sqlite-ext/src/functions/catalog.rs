@@ -30,6 +30,13 @@ pub static FUNCTIONS: &[Function] = &[
         call: |_| Ok(vfs::become_default()?.to_owned().into()),
     },
     Function {
+        name: "maniac_store_of",
+        description: "Returns the store beside a plain file, or NULL. With 'new', the store need not exist.",
+        parameters: &["path", "[new]"],
+        access: Access::DirectOnly,
+        call: follow::store_of,
+    },
+    Function {
         name: "maniac_head",
         description: "Returns the version that this connection sees.",
         parameters: &[],

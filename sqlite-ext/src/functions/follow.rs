@@ -1,13 +1,14 @@
-//! Implements `maniac_follow`, which records the transactions of a plain SQLite file.
+//! Implements `maniac_follow` and `maniac_store_of`, the functions for plain SQLite files.
 
 use std::path::Path;
 use std::time::Duration;
 
 use maniac_base::BranchId;
+use maniac_disk::os::path_from_bytes;
 use maniac_follow::FileFollower;
 use rusqlite::Result;
 use rusqlite::functions::Context;
-use rusqlite::types::ValueRef;
+use rusqlite::types::{Value, ValueRef};
 
 use super::caller::{should_continue, with_store};
 use super::progress::Progress;
@@ -16,6 +17,17 @@ use crate::errors::{VfsError, invalid_call};
 
 /// The call fails if a follower in another process makes no progress for this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A followed file names its store even after it is lost. A path that is not UTF-8 is a blob.
+pub fn store_of(context: &Context<'_>) -> Result<Value> {
+    let is_new = context.len() > 1;
+    let file = context.get_raw(0).as_bytes().ok().filter(|_| !is_new || context.get_raw(1) == ValueRef::Text(b"new"));
+    let file = path_from_bytes(file.ok_or_else(|| invalid_call("maniac_store_of takes a path, and optionally 'new'"))?);
+    let store = Some(maniac_follow::default_store(file)).filter(|store| is_new || !file.is_dir() && store.is_dir());
+    Ok(store.map_or(Value::Null, |store| {
+        store.into_os_string().into_string().map_or_else(|path| path.into_encoded_bytes().into(), Value::Text)
+    }))
+}
 
 pub fn call(context: &Context<'_>) -> Result<i64> {
     let path: Option<String> = context.get(0)?;
