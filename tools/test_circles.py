@@ -43,7 +43,7 @@ class Crate:
             module = file.relative_to(source).with_suffix("").parts
             if not module[-1].endswith("tests"):
                 text = UNIT_TESTS.split(re.sub(r"//.*", "", file.read_text()))[0]
-                self.texts[module[:-1] if module[-1] in ("lib", "mod") else module] = text
+                self.texts[module[:-1] if module[-1] in ("lib", "main", "mod") else module] = text
         self.imports = {module: imports(text) for module, text in self.texts.items()}
 
     def definition(self, module, path):
@@ -65,7 +65,7 @@ class Crate:
         paths = {tuple(path.split("::")) for path in PATH.findall(code)}
         for name, (is_public, _) in self.imports[module].items():
             # What is handed on may be used too. Functions and methods can have the same name.
-            if not is_public or re.search(rf"(?<!fn )(?<!\.)\b{name}\b", code):
+            if not is_public or re.search(rf"(?<!fn )(?<!\.)\b{re.escape(name)}\b", code):
                 paths.add((name,))
         return {self.definition(module, path) for path in paths} - {module, None}
 
@@ -80,8 +80,9 @@ class Crate:
 
 class Circles(unittest.TestCase):
     def test_no_crate_has_any(self):
-        crates = [lib.parent for pattern in ("*/src/lib.rs", "[!.]*/*/src/lib.rs") for lib in ROOT.glob(pattern)]
-        self.assertGreater(len(crates), 0)
+        roots = [f"{folder}/src/{name}.rs" for folder in ("*", "[!.]*/*") for name in ("lib", "main")]
+        crates = [root.parent for pattern in roots for root in ROOT.glob(pattern)]
+        self.assertIn(ROOT / "clients/cli/src", crates)
         found = {str(crate.relative_to(ROOT)): Crate(crate).circles() for crate in crates}
         self.assertEqual({crate: circles for crate, circles in found.items() if circles}, {})
 

@@ -23,7 +23,11 @@ function connect(Database, name, { branch, at, keyfile, ...options } = {}) {
   }
   const follow = fs.statSync(name, { throwIfNoEntry: false })?.isFile() ? path.resolve(name) : null
   if (follow) {
-    name = storeBeside(name)
+    const { store } = loaders.get(Database).prepare('SELECT maniac_store_of(?) AS store').get(follow)
+    if (!store) {
+      throw new Error(`maniac: not found: ${name} has no store beside it: create one with \`maniac follow ${name}\``)
+    }
+    name = store
   }
   if (!/\.maniac\/*$/.test(name) && !fs.existsSync(path.join(name, 'log'))) {
     throw new Error(`maniac: input: ${name} is not a store, and the name of a new one must end in .maniac`)
@@ -38,14 +42,6 @@ function connect(Database, name, { branch, at, keyfile, ...options } = {}) {
     }
     throw error
   }
-}
-
-function storeBeside(file) {
-  const store = `${fs.realpathSync(file)}.maniac`
-  if (!fs.existsSync(store)) {
-    throw new Error(`maniac: not found: ${file} has no store beside it: create one with \`maniac follow ${file}\``)
-  }
-  return store
 }
 
 const escape = (value) => encodeURIComponent(String(value))

@@ -22,7 +22,7 @@ def branches_and_history():
     with contextlib.closing(create(name="shop.db")) as db:
         db.execute("INSERT INTO t VALUES (1, 'one'), (2, x'00ff')")
     assert maniac("import", "shop.db", "shop.maniac") == "Imported shop.db as version 1.\n"
-    assert maniac("sql", "shop.maniac", "SELECT * FROM t") == "id  v\n1   one\n2   x'00ff'\n"
+    assert maniac("sql", "shop.maniac", "SELECT * FROM t") == "id  v\n1   one\n2   x'00FF'\n"
     maniac("tag", "shop.maniac", "start")
     maniac("branch", "shop.maniac", "dev")
     maniac("sql", "shop.maniac", "-b", "dev", stdin="UPDATE t SET v = 'dev' WHERE id = 1; INSERT INTO t VALUES (3, 3.5)")

@@ -93,7 +93,7 @@ pub enum Command {
     Sync(SyncArgs),
     /// Send change events to Kafka, NATS JetStream, a file or standard output, until interrupted
     #[command(after_help = examples(&["publish shop.maniac kafka://localhost:9092", "publish app.db nats://localhost:4222 --table orders", "publish shop.maniac - --once"]))]
-    Publish(crate::publish::Args),
+    Publish(Publish),
     /// Copy a store with its history to a new directory, or upload it to a bucket
     #[command(after_help = examples(&["backup shop.maniac /mnt/backup/shop.maniac", "backup app.db s3://backups/app"]))]
     Backup(Backup),
@@ -478,4 +478,29 @@ pub type JsonObject = serde_json::Map<String, serde_json::Value>;
 
 fn json_object(text: &str) -> serde_json::Result<JsonObject> {
     serde_json::from_str(text)
+}
+
+#[derive(clap::Args)]
+pub struct Publish {
+    pub store: PathBuf,
+    /// kafka://HOST:PORT, nats://HOST:PORT, the path of a file, or - for standard output
+    pub url: String,
+    /// The branch [default: main]
+    #[arg(short, long)]
+    pub branch: Option<String>,
+    /// The prefix of the topics [default: the store's name]
+    #[arg(long)]
+    pub name: Option<String>,
+    /// Publish only this table. The option can be repeated
+    #[arg(long = "table", value_name = "TABLE")]
+    pub tables: Vec<String>,
+    /// Start after a version or an event's position, if the sink has no position
+    #[arg(long, value_name = "VERSION")]
+    pub after: Option<String>,
+    /// When to send all rows: to a new sink, also if its position is lost, at each start, or never
+    #[arg(long, value_name = "MODE", default_value = "initial", value_parser = ["initial", "when_needed", "always", "no_data"])]
+    pub snapshot: String,
+    /// Exit when the sink has the current head
+    #[arg(long)]
+    pub once: bool,
 }

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::args::{Cluster, Member, Node};
 use crate::context::{Context, utf8};
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, FailureKind, Result};
 use crate::service::Service;
 
 pub fn run(context: &Context, command: Cluster) -> Result {
@@ -16,7 +16,10 @@ pub fn run(context: &Context, command: Cluster) -> Result {
         Cluster::Status(args) => {
             let session = context.write(&args.store, None)?;
             if session.records("SELECT 1 FROM maniac_cluster", [])?.is_empty() {
-                return Err(Failure::new("problem", format!("no process runs {} as a node", args.store.display())));
+                return Err(Failure::new(
+                    FailureKind::Problem,
+                    format!("no process runs {} as a node", args.store.display()),
+                ));
             }
             session.print(context.output, "SELECT * FROM maniac_cluster", [])
         }

@@ -3,12 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use maniac_base::Kind;
 use maniac_disk::Disk;
 use maniac_disk::os::{Os, access_for_copy};
 use serde_json::Value;
 use sqlite_maniac::rusqlite::types::ValueRef;
 use sqlite_maniac::rusqlite::{self, Connection, ErrorCode, Params, Row, Statement};
-use sqlite_maniac::{Branch, Database};
+use sqlite_maniac::{Branch, Database, store_of};
 
 use crate::args::{JsonObject, Selection};
 use crate::failure::{Failure, Result, at_path};
@@ -30,14 +31,7 @@ pub fn is_url(text: &str) -> bool {
 }
 
 pub fn utf8(path: &Path) -> Result<&str> {
-    path.to_str().ok_or_else(|| Failure::new("input", format!("the path {} is not UTF-8", path.display())))
-}
-
-/// Returns the directory in which a plain file's store is by default.
-pub fn default_store(file: &Path) -> PathBuf {
-    let mut name = file.canonicalize().unwrap_or_else(|_| file.to_owned()).into_os_string();
-    name.push(".maniac");
-    name.into()
+    path.to_str().ok_or_else(|| Failure::new(Kind::Input, format!("the path {} is not UTF-8", path.display())))
 }
 
 impl Context {
@@ -47,15 +41,15 @@ impl Context {
 
     /// Returns the store that `path` names. A followed file names its store even after it is lost.
     pub fn locate(&self, path: &Path) -> Result<Database> {
-        let (store, shown) = (default_store(path), path.display());
-        match (path.is_file(), !path.is_dir() && store.is_dir()) {
-            (_, true) => Ok(self.database(&store)),
-            (true, false) => {
+        let shown = path.display();
+        match store_of(path)? {
+            Some(store) => Ok(self.database(&store)),
+            None if path.is_file() => {
                 let message = format!("{shown} has no store beside it: create one with `maniac follow {shown}`");
-                Err(Failure::new("not found", message))
+                Err(Failure::new(Kind::NotFound, message))
             }
-            (false, false) if path.exists() || is_url(utf8(path)?) => Ok(self.database(path)),
-            (false, false) => Err(Failure::new("not found", format!("there is no store or file {shown}"))),
+            None if path.exists() || is_url(utf8(path)?) => Ok(self.database(path)),
+            None => Err(Failure::new(Kind::NotFound, format!("there is no store or file {shown}"))),
         }
     }
 
@@ -69,7 +63,7 @@ impl Context {
             };
             let session = Session::new(database.branch("main")?);
             if session.records("SELECT 1 FROM maniac_follower", [])?.is_empty() {
-                return Err(advice(Failure::new("input", format!("{} is no longer followed", path.display()))));
+                return Err(advice(Failure::new(Kind::Input, format!("{} is no longer followed", path.display()))));
             }
             session.value("SELECT maniac_follow(?)", [utf8(path)?]).map_err(advice)?;
         }
@@ -175,7 +169,7 @@ impl Session {
     pub fn value(&self, sql: &str, parameters: impl Params) -> Result<Value> {
         signals::check()?;
         self.connection
-            .query_row(sql, parameters, |row| row.get_ref(0).map(json_of))
+            .query_row(sql, parameters, |row| row.get_ref(0).map(to_json))
             .map_err(|error| self.explain(error))
     }
 
@@ -190,7 +184,7 @@ impl Session {
         let mut failed_waits = 0;
         loop {
             match self.value("SELECT maniac_wait_remote(NULL, '1 second')", []) {
-                Err(failure) if failure.kind == "busy" => {
+                Err(failure) if failure.is(Kind::Busy) => {
                     let is_failing = self.value("SELECT last_error IS NOT NULL FROM maniac_remote", [])? == 1;
                     failed_waits = if is_failing { failed_waits + 1 } else { 0 };
                     if failed_waits == MAX_FAILED_WAITS {
@@ -248,23 +242,23 @@ fn names(statement: &Statement<'_>) -> Vec<String> {
 }
 
 fn values(row: &Row<'_>) -> Vec<Value> {
-    (0..row.as_ref().column_count()).map(|index| json_of(row.get_ref_unwrap(index))).collect()
+    (0..row.as_ref().column_count()).map(|index| to_json(row.get_ref_unwrap(index))).collect()
 }
 
 fn parsed(value: Value) -> Value {
     value.as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or(value)
 }
 
-/// JSON has no blobs and no infinity, so they become text as in SQL.
-fn json_of(value: ValueRef<'_>) -> Value {
-    match value {
-        ValueRef::Null => Value::Null,
-        ValueRef::Integer(number) => number.into(),
-        ValueRef::Real(number) if number.is_finite() => number.into(),
-        ValueRef::Real(number) => if number > 0.0 { "Inf" } else { "-Inf" }.into(),
-        ValueRef::Text(text) => String::from_utf8_lossy(text).into(),
-        ValueRef::Blob(bytes) => {
-            format!("x'{}'", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()).into()
-        }
-    }
+/// Spells a value as Maniac's own tables do.
+fn to_json(value: ValueRef<'_>) -> Value {
+    let value = match value {
+        ValueRef::Null => return Value::Null,
+        ValueRef::Integer(number) => return number.into(),
+        ValueRef::Text(text) => return String::from_utf8_lossy(text).into(),
+        ValueRef::Real(number) => maniac_base::Value::Real(number),
+        ValueRef::Blob(bytes) => maniac_base::Value::Blob(bytes.into()),
+    };
+    let mut text = String::new();
+    maniac_base::push_json(&mut text, &value);
+    parsed(text.into())
 }

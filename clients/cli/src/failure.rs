@@ -4,64 +4,106 @@ use std::fmt::{self, Display};
 use std::io;
 use std::process::ExitCode;
 
+use maniac_base::{CODES, Kind};
 use serde_json::json;
 use sqlite_maniac::rusqlite::{self, ErrorCode};
 
 pub const INTERRUPTED: u8 = 130;
 
-/// An error with a kind of `docs/errors.md`, or with one of the command's own kinds: `conflict`,
-/// `problem`, `sql`, `usage` and `broken pipe`.
+/// A kind of `docs/errors.md`, or one of the command's own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureKind {
+    Shared(Kind),
+    Conflict,
+    Problem,
+    Sql,
+    Usage,
+    BrokenPipe,
+}
+
+impl FailureKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Shared(kind) => kind.codes().name,
+            Self::Conflict => "conflict",
+            Self::Problem => "problem",
+            Self::Sql => "sql",
+            Self::Usage => "usage",
+            Self::BrokenPipe => "broken pipe",
+        }
+    }
+
+    /// Returns the kind of a failed query, which the monitor has recorded by its name.
+    pub fn from_name(name: &str) -> FailureKind {
+        CODES.iter().find(|codes| codes.name == name).map_or(Self::Sql, |codes| codes.kind.into())
+    }
+
+    pub fn exit_code(self) -> u8 {
+        match self {
+            // The reader, such as `head`, has all that it wants.
+            Self::BrokenPipe => 0,
+            Self::Usage => 2,
+            Self::Conflict | Self::Problem => 3,
+            Self::Shared(Kind::NotFound) => 4,
+            Self::Shared(Kind::Busy | Kind::Stale) => 5,
+            Self::Shared(Kind::Interrupted) => INTERRUPTED,
+            Self::Shared(_) | Self::Sql => 1,
+        }
+    }
+}
+
+impl From<Kind> for FailureKind {
+    fn from(kind: Kind) -> FailureKind {
+        FailureKind::Shared(kind)
+    }
+}
+
+#[derive(Debug)]
 pub struct Failure {
-    pub kind: String,
+    pub kind: FailureKind,
     pub message: String,
 }
 
 pub type Result<T = ()> = std::result::Result<T, Failure>;
 
 impl Failure {
-    pub fn new(kind: &str, message: impl Display) -> Failure {
-        Failure { kind: kind.to_owned(), message: message.to_string() }
+    pub fn new(kind: impl Into<FailureKind>, message: impl Display) -> Failure {
+        Failure { kind: kind.into(), message: message.to_string() }
+    }
+
+    pub fn is(&self, kind: Kind) -> bool {
+        self.kind == kind.into()
     }
 
     /// Splits a message of the form `maniac: KIND: MESSAGE`.
     pub fn from_label(text: &str) -> Option<Failure> {
-        let (kind, message) = text.strip_prefix("maniac: ")?.split_once(": ")?;
-        Some(Failure::new(kind, message))
+        Kind::split_label(text).map(|(kind, message)| Failure::new(kind, message))
     }
 
     /// Prints the failure, and returns the exit code.
     pub fn report(&self, json: bool) -> ExitCode {
-        let code = match self.kind.as_str() {
-            // The reader, such as `head`, has all that it wants.
-            "broken pipe" => return ExitCode::SUCCESS,
-            "usage" => 2,
-            "conflict" | "problem" => 3,
-            "not found" => 4,
-            "busy" | "stale" => 5,
-            "interrupted" => INTERRUPTED,
-            _ => 1,
-        };
         match json {
-            true => eprintln!("{}", json!({"error": {"kind": self.kind, "message": self.message}})),
+            _ if self.kind == FailureKind::BrokenPipe => {}
+            true => eprintln!("{}", json!({"error": {"kind": self.kind.name(), "message": self.message}})),
             false => eprintln!("maniac: {self}"),
         }
-        ExitCode::from(code)
+        ExitCode::from(self.kind.exit_code())
     }
 }
 
 impl Display for Failure {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}: {}", self.kind, self.message)
+        write!(formatter, "{}: {}", self.kind.name(), self.message)
     }
 }
 
 impl From<rusqlite::Error> for Failure {
     fn from(error: rusqlite::Error) -> Failure {
         let kind = match error.sqlite_error_code() {
-            Some(ErrorCode::DatabaseBusy) => "busy",
-            Some(ErrorCode::OperationInterrupted) => "interrupted",
-            Some(ErrorCode::ReadOnly) => "read only",
-            _ => "sql",
+            Some(ErrorCode::DatabaseBusy) => Kind::Busy.into(),
+            Some(ErrorCode::OperationInterrupted) => Kind::Interrupted.into(),
+            Some(ErrorCode::ReadOnly) => Kind::ReadOnly.into(),
+            _ => FailureKind::Sql,
         };
         let message = match error {
             // Its own text would repeat the whole script.
@@ -76,7 +118,7 @@ impl From<sqlite_maniac::Error> for Failure {
     fn from(error: sqlite_maniac::Error) -> Failure {
         match error {
             sqlite_maniac::Error::Sqlite(error) => error.into(),
-            error => Failure::from_label(&error.to_string()).unwrap_or_else(|| Failure::new("unavailable", error)),
+            error => Failure::from_label(&error.to_string()).unwrap_or_else(|| Failure::new(Kind::Unavailable, error)),
         }
     }
 }
@@ -84,10 +126,10 @@ impl From<sqlite_maniac::Error> for Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         let kind = match error.kind() {
-            io::ErrorKind::BrokenPipe => "broken pipe",
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "full",
-            io::ErrorKind::NotFound => "not found",
-            _ => "unavailable",
+            io::ErrorKind::BrokenPipe => FailureKind::BrokenPipe,
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Kind::Full.into(),
+            io::ErrorKind::NotFound => Kind::NotFound.into(),
+            _ => Kind::Unavailable.into(),
         };
         Failure::new(kind, error)
     }

@@ -1,5 +1,6 @@
 //! The subcommands that read and change branches: `sql`, `log`, `diff`, `branch`, `tag`.
 
+use maniac_base::Kind;
 use serde_json::json;
 use sqlite_maniac::rusqlite::fallible_iterator::FallibleIterator;
 use sqlite_maniac::rusqlite::types::Value;
@@ -25,7 +26,9 @@ pub fn sql(context: &Context, args: Sql) -> Result {
     }
     match session.connection().is_autocommit() {
         true => Ok(()),
-        false => Err(Failure::new("input", "the script ends inside a transaction, which was rolled back: add COMMIT")),
+        false => {
+            Err(Failure::new(Kind::Input, "the script ends inside a transaction, which was rolled back: add COMMIT"))
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use maniac_base::Kind;
 use sqlite_maniac::rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use crate::failure::{Failure, Result, at_path};
@@ -24,12 +25,12 @@ pub fn enable_wal(file: &Path) -> Result {
         Some([_, _, 2, 2, _]) => return Ok(()),
         Some([.., 1..=u8::MAX]) => {
             return failure(
-                "input",
+                Kind::Input,
                 "its pages have reserved bytes, as for checksums. Set the mode in the application",
             );
         }
         _ if path.with_added_extension("lock").is_dir() => {
-            return failure("input", "its application locks it with a .lock directory, and cannot share a WAL");
+            return failure(Kind::Input, "its application locks it with a .lock directory, and cannot share a WAL");
         }
         _ => {}
     }
@@ -40,12 +41,12 @@ pub fn enable_wal(file: &Path) -> Result {
     loop {
         match connection.query_row("PRAGMA journal_mode = WAL", [], |row| row.get::<_, String>(0)) {
             Ok(mode) if mode == "wal" => return Ok(()),
-            Ok(mode) => return failure("input", &format!("SQLite keeps the mode {mode}")),
+            Ok(mode) => return failure(Kind::Input, &format!("SQLite keeps the mode {mode}")),
             Err(error) if error.sqlite_error_code() != Some(ErrorCode::DatabaseBusy) => {
-                return failure("input", &error.to_string());
+                return failure(Kind::Input, &error.to_string());
             }
             Err(_) if start.elapsed() > TIMEOUT => {
-                return failure("busy", "it stays locked. Stop the application, and try again");
+                return failure(Kind::Busy, "it stays locked. Stop the application, and try again");
             }
             Err(_) => thread::sleep(RETRY_DELAY),
         }

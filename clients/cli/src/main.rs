@@ -17,6 +17,8 @@ mod service;
 mod signals;
 mod supervisor;
 mod sync;
+#[cfg(test)]
+mod tests;
 mod transfer;
 
 use std::io::Write;
@@ -26,14 +28,14 @@ use clap::{CommandFactory, Parser};
 
 use crate::args::{Args, Command};
 use crate::context::Context;
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, FailureKind, Result};
 use crate::output::Output;
 
 fn main() -> ExitCode {
     let Args { json, keyfile, command } = match Args::try_parse() {
         Ok(args) => args,
         Err(error) if error.use_stderr() && std::env::args_os().any(|argument| argument == "--json") => {
-            return Failure::new("usage", error).report(true);
+            return Failure::new(FailureKind::Usage, error).report(true);
         }
         Err(error) => error.exit(),
     };

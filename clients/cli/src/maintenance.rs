@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::args::{Gc, Store};
 use crate::context::{Context, Session, utf8};
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, FailureKind, Result};
 use crate::monitoring::SessionTables;
 use crate::output::text;
 use crate::signals;
@@ -17,7 +17,9 @@ pub fn describe(session: &Session, directory: &Path) -> Result<StoreStatus> {
     let status = StoreStatus::read(&SessionTables { session, directory });
     signals::check()?;
     match &status.failure {
-        Some(failure) if status.store.is_null() => Err(Failure::new(&failure.kind, &failure.message)),
+        Some(failure) if status.store.is_null() => {
+            Err(Failure::new(FailureKind::from_name(&failure.kind), &failure.message))
+        }
         _ => Ok(status),
     }
 }
@@ -59,13 +61,13 @@ pub fn status(context: &Context, args: &Store) -> Result {
     if status["follower"].is_null() && described.failure.is_none() && args.store.is_file() {
         let file = args.store.display();
         return Err(Failure::new(
-            "problem",
+            FailureKind::Problem,
             format!("the store does not follow {file}: see `maniac follow --replace`"),
         ));
     }
     Some(problems(&described).join("; "))
         .filter(|all| !all.is_empty())
-        .map_or(Ok(()), |all| Err(Failure::new("problem", all)))
+        .map_or(Ok(()), |all| Err(Failure::new(FailureKind::Problem, all)))
 }
 
 pub fn fsck(context: &Context, args: &Store) -> Result {
@@ -74,7 +76,7 @@ pub fn fsck(context: &Context, args: &Store) -> Result {
     let Some(first) = issues.first() else { return context.output.done("No corruption was found.", &json!([])) };
     let columns: Vec<String> = first.keys().cloned().collect();
     context.output.rows(&columns, issues.iter().map(|issue| Ok(issue.values().cloned().collect())))?;
-    Err(Failure::new("problem", "the store is corrupt: try SELECT maniac_rebuild(), or restore a backup"))
+    Err(Failure::new(FailureKind::Problem, "the store is corrupt: try SELECT maniac_rebuild(), or restore a backup"))
 }
 
 pub fn gc(context: &Context, args: &Gc) -> Result {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::args::{Merge, Reset, Revert};
 use crate::context::{Context, Session};
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, FailureKind, Result};
 
 pub fn merge(context: &Context, args: &Merge) -> Result {
     let session = context.write(&args.store, args.into.as_deref())?;
@@ -54,5 +54,5 @@ pub fn list_conflicts<T>(context: &Context, session: &Session, failure: Failure,
         "SELECT table_name, kind, key, old, new, current, reason FROM maniac_conflicts",
         [],
     )?;
-    Err(Failure::new("conflict", advice))
+    Err(Failure::new(FailureKind::Conflict, advice))
 }

@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use maniac_base::Kind;
 use maniac_http::{ListenOptions, Server};
 use maniac_monitor::{DEFAULT_PORT, Dashboard, Observer, Query, StoreReader};
 use serde::Deserialize;
@@ -78,7 +79,7 @@ pub struct ServedStore {
 impl ServedStore {
     pub fn new(database: Database, is_node: bool) -> ServedStore {
         let store = ServedStore { database, is_node, failure: Arc::default() };
-        store.set_failure(Some(Failure::new("busy", "the service is starting")));
+        store.set_failure(Some(Failure::new(Kind::Busy, "the service is starting")));
         store
     }
 
@@ -132,11 +133,11 @@ impl Observer for ServedStores {
 pub fn start_server(options: &ListenOptions, stores: Vec<ServedStore>) -> Result<Server> {
     let dashboard = Dashboard::start(ServedStores(stores))?;
     Server::start(options, move |request| dashboard.respond(request))
-        .map_err(|error| Failure::new(error.kind.codes().name, format!("[dashboard]: {error}")))
+        .map_err(|error| Failure::new(error.kind, format!("[dashboard]: {error}")))
 }
 
 impl From<Failure> for maniac_monitor::Failure {
     fn from(Failure { kind, message }: Failure) -> maniac_monitor::Failure {
-        maniac_monitor::Failure { kind, message }
+        maniac_monitor::Failure { kind: kind.name().to_owned(), message }
     }
 }

@@ -4,12 +4,14 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use maniac_base::Kind;
 use maniac_disk::Disk;
 use maniac_disk::os::{Os, hand_over};
 use serde_json::{Value, json};
+use sqlite_maniac::default_store;
 
 use crate::args::{Restore, Selection};
-use crate::context::{Context, Session, default_store, is_url, utf8};
+use crate::context::{Context, Session, is_url, utf8};
 use crate::failure::{Failure, Result, at_path};
 use crate::transfer::options_text;
 
@@ -20,7 +22,9 @@ pub fn run(context: &Context, args: &Restore) -> Result {
             true => {
                 context.output.done(&format!("{target} exists, so nothing was restored."), &json!({"version": null}))
             }
-            false => Err(Failure::new("exists", format!("{target} exists: choose another name, or pass --if-missing"))),
+            false => {
+                Err(Failure::new(Kind::Exists, format!("{target} exists: choose another name, or pass --if-missing")))
+            }
         };
     }
     let version = match args.target.extension().is_some_and(|extension| extension == "maniac") {
@@ -36,7 +40,7 @@ fn restore_store(context: &Context, args: &Restore, directory: &Path) -> Result<
         return Session::without_store(context)?.value("SELECT maniac_restore(?, ?, ?, ?)", parameters);
     } else if args.at.is_some() {
         let message = "a backup directory is restored with all its versions: omit --at, or restore to a plain file";
-        return Err(Failure::new("input", message));
+        return Err(Failure::new(Kind::Input, message));
     }
     Session::for_copying(&context.locate(args.source.as_ref())?, &Selection::default())?
         .value("SELECT maniac_backup(?)", [utf8(directory)?])
@@ -52,7 +56,7 @@ fn restore_file(context: &Context, args: &Restore) -> Result<Value> {
                 "{} would corrupt the restored file: stop the application, and move it away",
                 leftover.display()
             );
-            return Err(Failure::new("exists", message));
+            return Err(Failure::new(Kind::Exists, message));
         }
     }
     let parent = args.target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(".".as_ref());
@@ -69,7 +73,7 @@ fn restore_file(context: &Context, args: &Restore) -> Result<Value> {
     source.value("SELECT maniac_export(?)", [utf8(&file)?])?;
     drop(source);
 
-    let beside = default_store(&args.target);
+    let beside = default_store(&args.target)?;
     let keeps_store = is_url(&args.source) && args.at.is_none() && !beside.exists();
     if keeps_store {
         // The store is marked as following before it gets its name, which is before the file does.

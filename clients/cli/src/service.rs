@@ -4,13 +4,15 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use maniac_base::Kind;
 use maniac_http::ListenOptions;
 use serde::Deserialize;
 use serde_json::json;
+use sqlite_maniac::default_store;
 
 use crate::args::{Follow, JsonObject, Serve};
-use crate::context::{Context, Session, default_store, utf8};
-use crate::failure::{Failure, Result, at_path};
+use crate::context::{Context, Session, utf8};
+use crate::failure::{Failure, FailureKind, Result, at_path};
 use crate::maintenance::{describe, problems};
 use crate::monitoring::{DashboardConfig, ServedStore, location, start_server};
 use crate::signals;
@@ -64,17 +66,17 @@ pub fn follow(context: &Context, args: Follow) -> Result {
         return service.run(context);
     }
     let session = service.start(context)?;
-    let status = describe(&session, &service.directory())?;
+    let status = describe(&session, &service.directory()?)?;
     if !status.remote.is_null() {
         session.wait_for_upload()?;
     }
     if let Some(corruption) = status.follower["corruption"].as_str() {
-        return Err(Failure::new("problem", corruption));
+        return Err(Failure::new(FailureKind::Problem, corruption));
     }
     let version = session.value("SELECT maniac_head()", [])?;
     context
         .output
-        .done(&format!("{} has version {version}.", service.directory().display()), &json!({"version": version}))
+        .done(&format!("{} has version {version}.", service.directory()?.display()), &json!({"version": version}))
 }
 
 pub fn serve(context: &Context, args: &Serve) -> Result {
@@ -86,17 +88,12 @@ pub fn serve(context: &Context, args: &Serve) -> Result {
     }
     // A signal must end the retries in order, even before any store is open.
     drop(Session::without_store(context)?);
-    let contexts = services
-        .iter()
-        .map(|service| Context { keyfile: service.keyfile.clone().or(context.keyfile.clone()), ..*context });
-    let served: Vec<_> = services
-        .iter()
-        .zip(contexts)
-        .map(|(service, context)| {
-            let store = ServedStore::new(context.database(&service.directory()), service.cluster.is_some());
-            Served { service, store, context, session: None, logged: Vec::new() }
-        })
-        .collect();
+    let mut served = Vec::new();
+    for service in &services {
+        let context = Context { keyfile: service.keyfile.clone().or(context.keyfile.clone()), ..*context };
+        let store = ServedStore::new(context.database(&service.directory()?), service.cluster.is_some());
+        served.push(Served { service, store, context, session: None, logged: Vec::new() });
+    }
     let stores = served.iter().map(|served| served.store.clone()).collect();
     let server = dashboard.map(|options| start_server(&options, stores)).transpose()?;
     if let Some(server) = &server {
@@ -151,8 +148,8 @@ fn release_cache(session: &Session) -> Result {
     session.records("PRAGMA shrink_memory", []).map(drop)
 }
 
-fn read_config(path: &Path) -> Result<(Vec<Service>, Option<ListenOptions>)> {
-    let invalid = |reason: &dyn std::fmt::Display| Failure::new("input", format!("{}: {reason}", path.display()));
+pub fn read_config(path: &Path) -> Result<(Vec<Service>, Option<ListenOptions>)> {
+    let invalid = |reason: &dyn std::fmt::Display| Failure::new(Kind::Input, format!("{}: {reason}", path.display()));
     let config: Config =
         toml::from_str(&fs::read_to_string(path).map_err(at_path(path))?).map_err(|error| invalid(&error))?;
     let (mut services, mut directories) = (config.database, HashSet::new());
@@ -169,7 +166,7 @@ fn read_config(path: &Path) -> Result<(Vec<Service>, Option<ListenOptions>)> {
             Service { file: None, store: None, .. } => "needs `file`, a plain SQLite file, or `store`",
             Service { file: Some(_), cluster: Some(_), .. } => "cannot both follow a `file` and belong to a `cluster`",
             Service { remote: None, remote_options: Some(_), .. } => "has `remote_options`, but no `remote`",
-            _ if !directories.insert(location(&service.directory())) => "has the same store as an earlier one",
+            _ if !directories.insert(location(&service.directory()?)) => "has the same store as an earlier one",
             _ => continue,
         };
         return Err(invalid(&format!("[[database]] number {number} {problem}")));
@@ -190,8 +187,14 @@ fn log(context: &Context, level: &str, subject: &str, message: &str) {
 }
 
 impl Service {
-    fn directory(&self) -> PathBuf {
-        self.store.clone().or(self.file.as_deref().map(default_store)).unwrap_or_default()
+    fn directory(&self) -> Result<PathBuf> {
+        Ok(self
+            .store
+            .clone()
+            .map(Ok)
+            .or_else(|| self.file.as_deref().map(default_store))
+            .transpose()?
+            .unwrap_or_default())
     }
 
     /// Runs until a signal. Fails if the store cannot be started, unless a file waits for space.
@@ -199,7 +202,7 @@ impl Service {
         let mut logged = Vec::new();
         let session = loop {
             match self.start(context) {
-                Err(failure) if failure.kind == "full" && self.file.is_some() => {
+                Err(failure) if failure.is(Kind::Full) && self.file.is_some() => {
                     self.log_problems(context, vec![format!("{failure}; retrying")], &mut logged);
                     signals::sleep(RETRY_DELAY)?;
                 }
@@ -215,17 +218,17 @@ impl Service {
     /// Waits for the follower on a connection that the signal does not interrupt.
     fn record_last_commits(&self, context: &Context) -> Result {
         let Some(file) = &self.file else { return Ok(()) };
-        let session = Session::uninterruptible(context.database(&self.directory()).branch("main")?);
+        let session = Session::uninterruptible(context.database(&self.directory()?).branch("main")?);
         Ok(session.connection().query_row("SELECT maniac_follow(?)", [utf8(file)?], |_| Ok(()))?)
     }
 
     fn start(&self, context: &Context) -> Result<Session> {
-        let (is_new, session) = (!self.directory().exists(), self.open(context)?);
+        let (is_new, session) = (!self.directory()?.exists(), self.open(context)?);
         match self.configure(&session) {
             Ok(()) => Ok(session),
             Err(failure) => {
                 if is_new {
-                    session.discard_if_empty(&self.directory());
+                    session.discard_if_empty(&self.directory()?);
                 }
                 Err(failure)
             }
@@ -233,7 +236,7 @@ impl Service {
     }
 
     fn open(&self, context: &Context) -> Result<Session> {
-        let database = context.database(&self.directory());
+        let database = context.database(&self.directory()?);
         match &self.file {
             Some(file) => context.create_for(file, database.path()),
             None if self.creates_cluster || self.cluster.as_ref().is_some_and(|node| node.contains_key("join")) => {
@@ -247,7 +250,7 @@ impl Service {
     fn configure(&self, session: &Session) -> Result {
         if let Some(file) = &self.file {
             let sql = if self.replaces { "SELECT maniac_follow(?, 'replace')" } else { "SELECT maniac_follow(?)" };
-            session.value(sql, [utf8(file)?]).map(drop).or_else(|failure| self.tolerate(session, failure))?;
+            self.follow(session, file, sql)?;
         }
         if let Some(node) = options_text(self.cluster.as_ref()) {
             let sql =
@@ -263,10 +266,11 @@ impl Service {
         Ok(())
     }
 
-    /// Returns a failure of `maniac_follow`, unless the follower keeps trying and may overcome it.
-    fn tolerate(&self, session: &Session, failure: Failure) -> Result {
+    /// Calls `maniac_follow`. Ignores a failure if the follower keeps trying and may overcome it.
+    fn follow(&self, session: &Session, file: &Path, sql: &str) -> Result {
+        let Err(failure) = session.value(sql, [utf8(file)?]) else { return Ok(()) };
         let is_running = || session.value("SELECT state != 'stopped' FROM maniac_follower", []).is_ok_and(|is| is == 1);
-        let may_pass = ["busy", "full"].contains(&failure.kind.as_str());
+        let may_pass = failure.is(Kind::Busy) || failure.is(Kind::Full);
         if may_pass && !self.runs_once && is_running() { Ok(()) } else { Err(failure) }
     }
 
@@ -295,16 +299,12 @@ impl Service {
 
     /// Logs the store's problems, and fails if it is gone.
     fn check(&self, context: &Context, session: &Session, logged: &mut Vec<String>) -> Result {
-        let status = describe(session, &self.directory())?;
+        let status = describe(session, &self.directory()?)?;
         if let Some(file) = self.file.as_ref().filter(|_| status.follower["state"] == "stopped") {
             // A standby takes over at once. A follower that has ended starts again, or names the reason.
-            session
-                .value("SELECT maniac_follow(?)", [utf8(file)?])
-                .map(drop)
-                .or_else(|failure| self.tolerate(session, failure))?;
-            return Ok(());
+            return self.follow(session, file, "SELECT maniac_follow(?)");
         } else if self.file.is_some() && status.follower.is_null() && status.failure.is_none() {
-            return Err(Failure::new("not found", "the store was deleted, or has stopped following its file"));
+            return Err(Failure::new(Kind::NotFound, "the store was deleted, or has stopped following its file"));
         }
         self.log_problems(context, problems(&status), logged);
         release_cache(session)
@@ -323,6 +323,6 @@ impl Service {
     }
 
     fn log(&self, context: &Context, level: &str, message: &str) {
-        log(context, level, &self.directory().display().to_string(), message);
+        log(context, level, &self.directory().unwrap_or_default().display().to_string(), message);
     }
 }

@@ -7,6 +7,7 @@ use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use maniac_base::Kind;
 use maniac_disk::threads;
 use sqlite_maniac::rusqlite::{Connection, InterruptHandle};
 
@@ -36,9 +37,11 @@ pub fn install() -> Result {
                 thread::sleep(POLL_INTERVAL);
             }
         });
-if repeater.is_err() { std::process::exit(INTERRUPTED.into()); }
+        if repeater.is_err() {
+            std::process::exit(INTERRUPTED.into());
+        }
     };
-    ctrlc::set_handler(on_signal).map_err(|error| Failure::new("unavailable", error))
+    ctrlc::set_handler(on_signal).map_err(|error| Failure::new(Kind::Unavailable, error))
 }
 
 /// Makes a signal interrupt the connection's statements.
@@ -48,7 +51,7 @@ pub fn watch(connection: &Connection) {
 
 /// Fails after a signal.
 pub fn check() -> Result {
-    if FIRST_SIGNAL.get().is_some() { Err(Failure::new("interrupted", "stopped by a signal")) } else { Ok(()) }
+    if FIRST_SIGNAL.get().is_some() { Err(Failure::new(Kind::Interrupted, "stopped by a signal")) } else { Ok(()) }
 }
 
 /// Sleeps, and fails as soon as a signal arrives.

@@ -8,6 +8,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use maniac_base::Kind;
 use maniac_disk::threads;
 
 use crate::failure::{Failure, Result};
@@ -72,8 +73,8 @@ fn start<S: Supervised>(mut service: S, failure: Option<Failure>) -> S {
                 break;
             }
         }
-        let started = threads::catch(|| service.start()).map_err(|panic| Failure::new("internal", panic));
-let Err(next) = started.flatten() else { break };
+        let started = threads::catch(|| service.start()).map_err(|panic| Failure::new(Kind::Internal, panic));
+        let Err(next) = started.flatten() else { break };
         failure = Some(next);
     }
     service

@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::args::{CloneArgs, JsonObject, Pull, Push, SyncArgs};
+use crate::args::{CloneArgs, Pull, Push, SyncArgs};
 use crate::context::{Context, Session, utf8};
 use crate::failure::Result;
+use crate::transfer::options_text;
 use crate::{merge, signals};
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
-
-fn text_of(options: Option<JsonObject>) -> Option<String> {
-    options.map(|options| Value::Object(options).to_string())
-}
 
 /// Opens `main`. A pull must not leave rows without their parents.
 fn open(context: &Context, store: &Path) -> Result<Session> {
@@ -24,7 +21,7 @@ fn open(context: &Context, store: &Path) -> Result<Session> {
 }
 
 pub fn clone(context: &Context, args: CloneArgs) -> Result {
-    let arguments = (&args.url, utf8(&args.store)?, text_of(args.options));
+    let arguments = (&args.url, utf8(&args.store)?, options_text(args.options.as_ref()));
     let version = Session::without_store(context)?.value("SELECT maniac_clone(?, ?, ?)", arguments)?;
     context.output.done(&format!("Cloned {} into {}.", args.url, args.store.display()), &json!({"version": version}))
 }
@@ -36,7 +33,8 @@ pub fn pull(context: &Context, args: &Pull) -> Result {
 }
 
 pub fn push(context: &Context, args: Push) -> Result {
-    let summary = open(context, &args.store)?.json("SELECT maniac_push(?, ?)", (&args.url, text_of(args.options)))?;
+    let summary = open(context, &args.store)?
+        .json("SELECT maniac_push(?, ?)", (&args.url, options_text(args.options.as_ref())))?;
     let text = if summary["pushed"] == true {
         format!("Pushed {} bytes.", summary["bytes"])
     } else {

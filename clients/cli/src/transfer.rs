@@ -1,9 +1,11 @@
 //! The subcommands that copy data into and out of a store: `import`, `export` and `backup`.
 
+use maniac_base::Kind;
 use serde_json::{Value, json};
+use sqlite_maniac::default_store;
 
 use crate::args::{Backup, Export, Import, JsonObject, Selection};
-use crate::context::{Context, Session, default_store, is_url, utf8};
+use crate::context::{Context, Session, is_url, utf8};
 use crate::failure::{Failure, Result};
 
 /// Returns options as the text that SQL functions take.
@@ -35,12 +37,11 @@ pub fn export(context: &Context, args: &Export) -> Result {
 
 pub fn backup(context: &Context, args: &Backup) -> Result {
     if args.options.is_some() && !is_url(&args.destination) {
-        return Err(Failure::new("input", "--options is for a bucket, and the destination is a directory"));
+        return Err(Failure::new(Kind::Input, "--options is for a bucket, and the destination is a directory"));
     }
-    if args.store.is_file() && !default_store(&args.store).exists() {
-        context
-            .create_for(&args.store, &default_store(&args.store))?
-            .value("SELECT maniac_follow(?)", [utf8(&args.store)?])?;
+    let beside = default_store(&args.store)?;
+    if args.store.is_file() && !beside.exists() {
+        context.create_for(&args.store, &beside)?.value("SELECT maniac_follow(?)", [utf8(&args.store)?])?;
     }
     let session = context.open(&args.store, &Selection::default())?;
     let version = match is_url(&args.destination) {
@@ -57,7 +58,7 @@ fn upload(session: &Session, url: &str, options: Option<&JsonObject>) -> Result<
     if let Some(other) = other.as_str() {
         let message =
             format!("the store is uploaded to {other}, and can have one bucket: to change it, call maniac_remote");
-        return Err(Failure::new("exists", message));
+        return Err(Failure::new(Kind::Exists, message));
     }
     session.value("SELECT maniac_remote(?, ?)", (url, options_text(options)))?;
     session.wait_for_upload()

@@ -8,7 +8,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use rusqlite::{Connection, OpenFlags, ToSql};
 
 use crate::error::{Error, Result};
-use crate::library::load;
+use crate::library::{load, store_of};
 
 /// A directory of stores, each of which is named `NAME.maniac`.
 #[derive(Clone, Debug)]
@@ -92,7 +92,7 @@ impl Database {
         const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
         let encode = |text: &OsStr| percent_encode(text.as_encoded_bytes(), ESCAPED).to_string();
         let keyfile = self.keyfile.as_deref().map(Path::as_os_str);
-        let beside = self.store_beside();
+        let beside = self.path.is_file().then(|| store_of(&self.path).ok()?).flatten();
         let follow = beside.as_ref().map(|_| self.path.as_os_str());
         let parameters =
             [("branch", branch.map(OsStr::new)), ("at", at.map(OsStr::new)), ("keyfile", keyfile), ("follow", follow)];
@@ -102,11 +102,6 @@ impl Database {
             encode(beside.as_ref().unwrap_or(&self.path).as_ref()),
             query.collect::<String>()
         )
-    }
-
-    fn store_beside(&self) -> Option<PathBuf> {
-        let file = self.path.is_file().then(|| self.path.canonicalize().ok())??;
-        Some(file.with_added_extension("maniac")).filter(|store| store.is_dir())
     }
 
     fn connect(&self, uri: String, mode: OpenFlags) -> Result<Branch> {

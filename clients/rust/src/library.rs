@@ -1,8 +1,10 @@
 //! Finds and loads the extensions.
 
 use std::env;
-use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use rusqlite::{Connection, LoadExtensionGuard};
 
@@ -29,17 +31,44 @@ pub(crate) fn find(name: &str) -> Result<PathBuf> {
 ///
 /// # Errors
 /// Fails if `maniac.so` cannot be found or loaded.
-#[allow(unsafe_code)]
 pub fn load() -> Result<()> {
-    static LOADED: OnceLock<()> = OnceLock::new();
-    if LOADED.get().is_none() {
-        let (connection, path) = (Connection::open_in_memory()?, find("maniac.so")?);
-        // SAFETY: the library is Maniac's, and the connection runs no other SQL.
-        unsafe {
-            let _guard = LoadExtensionGuard::new(&connection)?;
-            connection.load_extension(path, None::<&str>)?;
-        }
-        LOADED.get_or_init(|| ());
+    loader().map(drop)
+}
+
+/// Returns the connection that has loaded the extension.
+#[allow(unsafe_code)]
+fn loader() -> Result<&'static Mutex<Connection>> {
+    static LOADER: OnceLock<Mutex<Connection>> = OnceLock::new();
+    if let Some(loader) = LOADER.get() {
+        return Ok(loader);
     }
-    Ok(())
+    let (connection, path) = (Connection::open_in_memory()?, find("maniac.so")?);
+    // SAFETY: the library is Maniac's, and the connection runs no SQL while it may load one.
+    unsafe {
+        let _guard = LoadExtensionGuard::new(&connection)?;
+        connection.load_extension(path, None::<&str>)?;
+    }
+    Ok(LOADER.get_or_init(|| Mutex::new(connection)))
+}
+
+/// Returns the store beside a followed file, even if the file is lost.
+///
+/// # Errors
+/// As for [`load`].
+pub fn store_of(file: &Path) -> Result<Option<PathBuf>> {
+    query_path("SELECT CAST(maniac_store_of(?) AS BLOB)", file)
+}
+
+/// Returns the directory in which a plain file's store is by default, whether or not it exists.
+///
+/// # Errors
+/// As for [`load`].
+pub fn default_store(file: &Path) -> Result<PathBuf> {
+    query_path("SELECT CAST(maniac_store_of(?, 'new') AS BLOB)", file).map(Option::unwrap_or_default)
+}
+
+fn query_path(sql: &str, file: &Path) -> Result<Option<PathBuf>> {
+    let connection = loader()?.lock().unwrap_or_else(PoisonError::into_inner);
+    let bytes: Option<Vec<u8>> = connection.query_row(sql, [file.as_os_str().as_encoded_bytes()], |row| row.get(0))?;
+    Ok(bytes.map(|bytes| OsString::from_vec(bytes).into()))
 }

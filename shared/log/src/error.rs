@@ -151,9 +151,7 @@ pub enum LogError {
         path: PathBuf,
     },
     /// The log belongs to a cluster, so only Raft may append to it.
-    #[error(
-        "{path} is a node of a cluster: only SQLite with Maniac's extension can write to it, if that has the feature `raft`"
-    )]
+    #[error("{path} is a node of a cluster: only Maniac's SQLite extension with the feature `raft` can write to it")]
     Replica {
         /// The affected file or store.
         path: PathBuf,

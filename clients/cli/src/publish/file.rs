@@ -6,9 +6,10 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use maniac_base::Kind;
 use maniac_disk::os::{access_for_copy, hand_over, restrict};
 
-use super::sink::{Event, Sink, SinkState};
+use super::sink::{Event, Opened, Sink, SinkState};
 use crate::failure::{Failure, Result, at_path};
 
 const LINE_START: &str = r#"{"topic":""#;
@@ -31,7 +32,7 @@ impl Lines {
 
     /// Locks the file, and removes the incomplete line that a killed publisher may have left. The
     /// file is closed to the users who cannot read `store`.
-    pub fn open(path: &Path, name: &str, store: &Path) -> Result<(Lines, SinkState)> {
+    pub fn open(path: &Path, name: &str, store: &Path) -> Result<Opened> {
         // A pipe that its writer also reads would never report that the consumer has gone.
         let is_regular = path.metadata().map_or(true, |metadata| metadata.is_file());
         let is_new = !path.exists();
@@ -39,24 +40,24 @@ impl Lines {
         let file = OpenOptions::new().read(is_regular).append(true).create(true).mode(0o600).open(path);
         let lines = Lines { file: file.map_err(at_path(path))?, path: path.to_owned(), buffer: String::new() };
         if !is_regular {
-            return Ok((lines, SinkState::Empty));
+            return Ok((Box::new(lines), SinkState::Empty));
         }
         match lines.file.try_lock() {
             Err(TryLockError::WouldBlock) => {
-                Err(Failure::new("busy", format!("another publisher is writing to {}", path.display())))
+                Err(Failure::new(Kind::Busy, format!("another publisher is writing to {}", path.display())))
             }
             locked => locked.map_err(io::Error::from).map_err(at_path(path)),
         }?;
-        let foreign = || Failure::new("input", format!("{} has other content than events", path.display()));
+        let foreign = || Failure::new(Kind::Input, format!("{} has other content than events", path.display()));
         let state = lines.recover().map_err(at_path(path))?.ok_or_else(foreign)?;
         if matches!(state, SinkState::At(_)) && !lines.ends_with_event_of(name).map_err(at_path(path))? {
             let message =
                 format!("{} has the events of another name: give that --name, or another file", path.display());
-            return Err(Failure::new("not found", message));
+            return Err(Failure::new(Kind::NotFound, message));
         }
         let access = access_for_copy(store, path).map_err(at_path(store))?;
         if is_new { hand_over(path, access) } else { restrict(path, access) }.map_err(at_path(path))?;
-        Ok((lines, state))
+        Ok((Box::new(lines), state))
     }
 
     /// Returns true if the topic of the last line is `name`, or starts with it and a dot.

@@ -4,6 +4,7 @@
 //! the producer fences an earlier one with the same name, and aborts its open transaction.
 
 use std::collections::HashSet;
+use std::fmt::{self, Display};
 use std::time::{Duration, Instant};
 
 use krafka::admin::{CreateTopicsOptions, DescribeTopicsOptions, NewTopic};
@@ -12,9 +13,10 @@ use krafka::consumer::{Consumer, IsolationLevel};
 use krafka::error::ErrorCode;
 use krafka::producer::TransactionalProducer;
 use krafka::{Kafka, KrafkaError, Record};
+use maniac_base::Kind;
 
-use super::sink::{Event, Executor, Sink, SinkState};
-use crate::failure::{Failure, Result};
+use super::sink::{Broker, Event, Executor, Opened, Sink, SinkState};
+use crate::failure::{Failure, FailureKind, Result};
 
 const POSITION_HEADER: &str = "Maniac-Position";
 /// The client's limit in bytes, high enough that the broker's own limit decides.
@@ -22,7 +24,7 @@ const MAX_REQUEST_BYTES: usize = 100 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct KafkaSink {
+struct KafkaSink {
     topics: Topics,
     servers: String,
     executor: Executor,
@@ -39,8 +41,29 @@ struct Topics {
     current: String,
 }
 
-impl KafkaSink {
-    pub fn open(executor: Executor, servers: &str, name: &str) -> Result<(KafkaSink, SinkState)> {
+/// The bootstrap servers, separated by commas.
+struct Servers(String);
+
+/// Parses the part of a URL after `kafka://`.
+pub fn parse(servers: &str) -> Result<Box<dyn Broker>> {
+    let servers = servers.trim_end_matches('/');
+    if servers.is_empty() || servers.contains(['@', '/', '?']) {
+        let message = "a Kafka URL has only servers, as in kafka://one:9092,two:9092. Set KAFKA_SECURITY_PROTOCOL and \
+                       the related variables for TLS and SASL";
+        return Err(Failure::new(FailureKind::Usage, message));
+    }
+    Ok(Box::new(Servers(servers.to_owned())))
+}
+
+impl Display for Servers {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "kafka://{}", self.0)
+    }
+}
+
+impl Broker for Servers {
+    fn open(&self, name: &str) -> Result<Opened> {
+        let (executor, servers) = (Executor::new()?, self.0.as_str());
         let open = async {
             let builder = Kafka::builder(servers).client_id("maniac").security(AuthConfig::from_env()?);
             let kafka = builder.connect().await?;
@@ -54,8 +77,8 @@ impl KafkaSink {
             let state = topics.state().await?;
             Ok((topics, state))
         };
-        let (topics, state) = executor.run(open)?.map_err(|error| failure(&format!("kafka://{servers}"), &error))?;
-        Ok((KafkaSink { topics, servers: servers.to_owned(), executor }, state))
+        let (topics, state) = executor.run(open)?.map_err(|error| failure(&self.to_string(), &error))?;
+        Ok((Box::new(KafkaSink { topics, servers: servers.to_owned(), executor }), state))
     }
 }
 
@@ -73,16 +96,16 @@ impl Sink for KafkaSink {
 
 fn failure(place: &str, error: &KrafkaError) -> Failure {
     let (kind, advice) = match error {
-        KrafkaError::Fenced { .. } => ("busy", ". Another publisher has taken over"),
+        KrafkaError::Fenced { .. } => (Kind::Busy, ". Another publisher has taken over"),
         // A partition's leader reports a fenced producer like this. A retry would fence the successor.
         KrafkaError::TransactionAbortable { message, .. } if message.contains("InvalidProducerEpoch") => {
-            ("busy", ". Another publisher has taken over, or the transaction has timed out")
+            (Kind::Busy, ". Another publisher has taken over, or the transaction has timed out")
         }
         KrafkaError::Broker { code: ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge, .. } => {
-            ("input", ". Raise the topic's max.message.bytes")
+            (Kind::Input, ". Raise the topic's max.message.bytes")
         }
-        KrafkaError::Auth { .. } | KrafkaError::Config { .. } => ("input", ""),
-        _ => ("unavailable", ""),
+        KrafkaError::Auth { .. } | KrafkaError::Config { .. } => (Kind::Input, ""),
+        _ => (Kind::Unavailable, ""),
     };
     Failure::new(kind, format!("{place}: {error}{advice}"))
 }

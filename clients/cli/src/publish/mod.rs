@@ -2,19 +2,28 @@
 //!
 //! The sink stores the position together with the events, so the publisher has no state of its own.
 
+#![cfg_attr(not(any(feature = "kafka", feature = "nats")), allow(dead_code, reason = "only brokers use some items"))]
+
+mod destination;
 mod file;
+#[cfg(feature = "kafka")]
 mod kafka;
+#[cfg(feature = "nats")]
 mod nats;
 mod sink;
+#[cfg(test)]
+mod tests;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use maniac_base::Kind;
 use serde_json::{Value, json};
 use sqlite_maniac::rusqlite::{self, Row};
 
-use self::sink::{Destination, Event, Sink, SinkState};
-use crate::args::Selection;
+use self::destination::Destination;
+use self::sink::{Event, Sink, SinkState};
+use crate::args::{Publish, Selection};
 use crate::context::{Context, Session, utf8};
 use crate::failure::{Failure, Result};
 use crate::signals;
@@ -26,32 +35,7 @@ const MAX_BATCH_EVENTS: usize = 10_000;
 const MAX_BATCH_BYTES: usize = 8 << 20;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-#[derive(clap::Args)]
-pub struct Args {
-    store: PathBuf,
-    /// kafka://HOST:PORT, nats://HOST:PORT, the path of a file, or - for standard output
-    url: String,
-    /// The branch [default: main]
-    #[arg(short, long)]
-    branch: Option<String>,
-    /// The prefix of the topics [default: the store's name]
-    #[arg(long)]
-    name: Option<String>,
-    /// Publish only this table. The option can be repeated
-    #[arg(long = "table", value_name = "TABLE")]
-    tables: Vec<String>,
-    /// Start after a version or an event's position, if the sink has no position
-    #[arg(long, value_name = "VERSION")]
-    after: Option<String>,
-    /// When to send all rows: to a new sink, also if its position is lost, at each start, or never
-    #[arg(long, value_name = "MODE", default_value = "initial", value_parser = ["initial", "when_needed", "always", "no_data"])]
-    snapshot: String,
-    /// Exit when the sink has the current head
-    #[arg(long)]
-    once: bool,
-}
-
-pub fn run(context: &Context, args: &Args) -> Result {
+pub fn run(context: &Context, args: &Publish) -> Result {
     let destination = Destination::parse(&args.url)?;
     let session = context.open(&args.store, &Selection { branch: args.branch.clone(), at: None })?;
     if args.store.is_file() && args.branch.as_ref().is_none_or(|branch| branch == "main") {
@@ -101,7 +85,7 @@ impl Log {
 }
 
 struct Publisher<'a> {
-    args: &'a Args,
+    args: &'a Publish,
     session: Session,
     /// The store's directory.
     store: PathBuf,
@@ -133,7 +117,7 @@ impl Publisher<'_> {
                 Err(failure) => failure,
             };
             sink = loop {
-                if failure.kind != "unavailable" || !destination.is_server() {
+                if !failure.is(Kind::Unavailable) || !matches!(destination, Destination::Broker(_)) {
                     return Err(failure);
                 }
                 self.log.problem(format!("{}; retrying", failure.message));
@@ -149,23 +133,19 @@ impl Publisher<'_> {
     /// Opens the sink, and takes the position from it.
     fn connect(&mut self, destination: &Destination) -> Result<Box<dyn Sink>> {
         let (sink, state) = destination.open(&self.name, &self.store)?;
-        let has_published = self.events > 0;
-        self.position = match state {
-            SinkState::At(position) => Some(position),
-            SinkState::Empty if !has_published => self.args.after.clone(),
-            SinkState::Expired if has_published => self.position.take(),
-            SinkState::Expired if self.args.after.is_some() => self.args.after.clone(),
-            _ if matches!(self.args.snapshot.as_str(), "when_needed" | "always") => {
+        self.position = match resume_point(self.args, state, self.position.take(), self.events > 0) {
+            Resume::After(position) => position,
+            Resume::Snapshot => {
                 self.mode = "always";
                 None
             }
-            _ => {
+            Resume::Lost => {
                 let message = format!(
                     "{destination} has deleted the last event of {}, which had the position. Give --after with the \
                      position that the consumers have reached, or --snapshot when_needed for a new snapshot",
                     self.name
                 );
-                return Err(Failure::new("not found", message));
+                return Err(Failure::new(Kind::NotFound, message));
             }
         };
         Ok(sink)
@@ -228,6 +208,26 @@ impl Publisher<'_> {
                 self.log.problem(error);
             }
         }
+    }
+}
+
+/// Where a publisher continues.
+#[derive(Debug, PartialEq)]
+enum Resume {
+    After(Option<String>),
+    Snapshot,
+    Lost,
+}
+
+/// `own` is the position that this publisher has reached.
+fn resume_point(args: &Publish, state: SinkState, own: Option<String>, has_published: bool) -> Resume {
+    match state {
+        SinkState::At(position) => Resume::After(Some(position)),
+        SinkState::Empty if !has_published => Resume::After(args.after.clone()),
+        SinkState::Expired if has_published => Resume::After(own),
+        SinkState::Expired if args.after.is_some() => Resume::After(args.after.clone()),
+        _ if matches!(args.snapshot.as_str(), "when_needed" | "always") => Resume::Snapshot,
+        _ => Resume::Lost,
     }
 }
 

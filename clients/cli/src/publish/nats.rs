@@ -14,11 +14,12 @@ use async_nats::jetstream::message::PublishMessage;
 use async_nats::jetstream::stream::{Config, RawMessageErrorKind};
 use async_nats::jetstream::{self, Context};
 use async_nats::{ConnectErrorKind, ConnectOptions};
+use maniac_base::Kind;
 use percent_encoding::percent_decode_str;
 use url::Url;
 
-use super::sink::{Event, Executor, Sink, SinkState};
-use crate::failure::{Failure, Result, at_path};
+use super::sink::{Broker, Event, Executor, Opened, Sink, SinkState};
+use crate::failure::{Failure, FailureKind, Result, at_path};
 
 const KEY_HEADER: &str = "Maniac-Key";
 const POSITION_HEADER: &str = "Maniac-Position";
@@ -28,18 +29,18 @@ const MAX_KEY_BYTES: usize = 60_000;
 const WINDOW: usize = 2_000;
 
 /// A server's address and credentials. It displays without the latter.
-pub struct NatsServer {
+struct NatsServer {
     url: Url,
 }
 
-impl NatsServer {
-    pub fn parse(text: &str) -> Result<NatsServer> {
-        match Url::parse(text) {
-            Ok(url) if url.has_host() && url.path().len() <= 1 && url.query().is_none() => Ok(NatsServer { url }),
-            _ => Err(Failure::new("usage", "a NATS URL has the form nats://[USER:PASSWORD@]HOST[:PORT]")),
-        }
+pub fn parse(text: &str) -> Result<Box<dyn Broker>> {
+    match Url::parse(text) {
+        Ok(url) if url.has_host() && url.path().len() <= 1 && url.query().is_none() => Ok(Box::new(NatsServer { url })),
+        _ => Err(Failure::new(FailureKind::Usage, "a NATS URL has the form nats://[USER:PASSWORD@]HOST[:PORT]")),
     }
+}
 
+impl NatsServer {
     /// Returns the options from the URL, and from the variables that the `nats` command reads.
     async fn options(&self) -> Result<ConnectOptions> {
         let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
@@ -70,7 +71,7 @@ impl Display for NatsServer {
     }
 }
 
-pub struct NatsSink {
+struct NatsSink {
     stream: EventStream,
     executor: Executor,
 }
@@ -94,11 +95,12 @@ struct Last {
     id: Option<String>,
 }
 
-impl NatsSink {
-    /// Connects, and creates the stream `name` unless a stream has the subjects.
-    pub fn open(executor: Executor, server: &NatsServer, name: &str) -> Result<(NatsSink, SinkState)> {
-        let (stream, state) = executor.run(EventStream::open(server, name))??;
-        Ok((NatsSink { stream, executor }, state))
+impl Broker for NatsServer {
+    /// Creates the stream `name` unless a stream has the subjects.
+    fn open(&self, name: &str) -> Result<Opened> {
+        let executor = Executor::new()?;
+        let (stream, state) = executor.run(EventStream::open(self, name))??;
+        Ok((Box::new(NatsSink { stream, executor }), state))
     }
 }
 
@@ -119,7 +121,7 @@ impl EventStream {
                 error.kind(),
                 ConnectErrorKind::Authentication | ConnectErrorKind::AuthorizationViolation | ConnectErrorKind::Tls
             );
-            Failure::new(if is_refused { "input" } else { "unavailable" }, format!("{server}: {error}"))
+            Failure::new(if is_refused { Kind::Input } else { Kind::Unavailable }, format!("{server}: {error}"))
         })?;
         let mut stream = EventStream {
             context: jetstream::new(client),
@@ -134,7 +136,7 @@ impl EventStream {
         Ok((EventStream { sequence, ..stream }, state))
     }
 
-    fn failure(&self, kind: &str, problem: impl Display) -> Failure {
+    fn failure(&self, kind: Kind, problem: impl Display) -> Failure {
         Failure::new(kind, format!("{}: stream {}: {problem}", self.server, self.name))
     }
 
@@ -144,23 +146,24 @@ impl EventStream {
         let name = match self.context.stream_by_subject(format!("{prefix}.transaction")).await {
             Ok(name) => name,
             Err(error) if error.kind() == GetStreamByNameErrorKind::NotFound => prefix.to_owned(),
-            Err(error) => return Err(self.failure("unavailable", format!("{error}. The server needs JetStream"))),
+            Err(error) => return Err(self.failure(Kind::Unavailable, format!("{error}. The server needs JetStream"))),
         };
         let config = Config { name: name.clone(), subjects: subjects.clone(), ..Config::default() };
         let stream = self.context.get_or_create_stream(config).await;
         let mut actual =
-            stream.map_err(|error| self.failure("unavailable", error))?.cached_info().config.subjects.clone();
+            stream.map_err(|error| self.failure(Kind::Unavailable, error))?.cached_info().config.subjects.clone();
         actual.sort();
         if actual != subjects {
             let problem =
                 format!("{name} has the subjects {actual:?}. Give it exactly {subjects:?}, or use another --name");
-            return Err(Failure::new("input", format!("{}: stream {problem}", self.server)));
+            return Err(Failure::new(Kind::Input, format!("{}: stream {problem}", self.server)));
         }
         Ok(name)
     }
 
     async fn last(&self) -> Result<Last> {
-        let stream = self.context.get_stream(&self.name).await.map_err(|error| self.failure("unavailable", error))?;
+        let stream =
+            self.context.get_stream(&self.name).await.map_err(|error| self.failure(Kind::Unavailable, error))?;
         let sequence = stream.cached_info().state.last_sequence;
         if sequence == 0 {
             return Ok(Last { sequence, state: SinkState::Empty, id: None });
@@ -170,9 +173,9 @@ impl EventStream {
             Err(error) if error.kind() == RawMessageErrorKind::NoMessageFound => {
                 return Ok(Last { sequence, state: SinkState::Expired, id: None });
             }
-            Err(error) => return Err(self.failure("unavailable", error)),
+            Err(error) => return Err(self.failure(Kind::Unavailable, error)),
         };
-        let foreign = || self.failure("input", format!("message {sequence} is not an event: delete it"));
+        let foreign = || self.failure(Kind::Input, format!("message {sequence} is not an event: delete it"));
         let state = SinkState::At(headers.get(POSITION_HEADER).ok_or_else(foreign)?.to_string());
         Ok(Last { sequence, state, id: headers.get(async_nats::header::NATS_MESSAGE_ID).map(ToString::to_string) })
     }
@@ -213,24 +216,26 @@ impl EventStream {
             error.source().and_then(|source| source.downcast_ref::<jetstream::Error>()).map(|it| it.error_code());
         match error.kind() {
             _ if code == Some(jetstream::ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM) => {
-                self.failure("input", format!("an event of {topic} is too large. Raise the stream's max_msg_size"))
+                self.failure(Kind::Input, format!("an event of {topic} is too large. Raise the stream's max_msg_size"))
             }
             PublishErrorKind::TimedOut => {
                 let problem = format!("an event of {topic} was not acknowledged: check that the user may publish it");
-                self.failure("unavailable", problem)
+                self.failure(Kind::Unavailable, problem)
             }
-            PublishErrorKind::MaxPayloadExceeded => self
-                .failure("input", format!("an event of {topic} is too large: {error}. Raise the server's max_payload")),
+            PublishErrorKind::MaxPayloadExceeded => self.failure(
+                Kind::Input,
+                format!("an event of {topic} is too large: {error}. Raise the server's max_payload"),
+            ),
             // A publisher that has not written yet may have raced with its killed predecessor.
             PublishErrorKind::WrongLastSequence | PublishErrorKind::WrongLastMessageId if self.has_written => {
                 match self.last().await {
                     Ok(Last { id: Some(id), .. }) if !id.starts_with(&self.id_prefix) => {
-                        self.failure("busy", "another publisher has taken over")
+                        self.failure(Kind::Busy, "another publisher has taken over")
                     }
-                    _ => self.failure("unavailable", error),
+                    _ => self.failure(Kind::Unavailable, error),
                 }
             }
-            _ => self.failure("unavailable", format!("an event of {topic} was not stored: {error}")),
+            _ => self.failure(Kind::Unavailable, format!("an event of {topic} was not stored: {error}")),
         }
     }
 }

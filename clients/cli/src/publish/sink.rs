@@ -1,16 +1,12 @@
-//! The interface of sinks, and the URLs that name them.
+//! The interface of sinks.
 
-use std::fmt::{self, Display};
-use std::path::{Path, PathBuf};
+use std::fmt::Display;
 use std::pin::pin;
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
 
-use super::file::Lines;
-use super::kafka::KafkaSink;
-use super::nats::{NatsServer, NatsSink};
-use crate::failure::{Failure, Result};
+use crate::failure::Result;
 use crate::signals;
 
 /// The interval at which a wait for a server checks for a signal.
@@ -35,6 +31,14 @@ pub trait Sink {
     fn send(&mut self, events: Vec<Event>) -> Result;
 }
 
+/// The address of a message broker. It displays without credentials.
+pub trait Broker: Display {
+    /// Connects, and opens the sink for the topics that start with `name`.
+    fn open(&self, name: &str) -> Result<Opened>;
+}
+
+pub type Opened = (Box<dyn Sink>, SinkState);
+
 /// What a sink has when it is opened.
 pub enum SinkState {
     /// It has never received an event.
@@ -45,67 +49,20 @@ pub enum SinkState {
     Expired,
 }
 
-/// The URL argument. It displays without credentials.
-pub enum Destination {
-    Stdout,
-    File(PathBuf),
-    /// The bootstrap servers, separated by commas.
-    Kafka(String),
-    Nats(NatsServer),
-}
-
-impl Destination {
-    pub fn parse(url: &str) -> Result<Destination> {
-        match url.split_once("://") {
-            None if url == "-" => Ok(Destination::Stdout),
-            // The argument is not repeated, because a mistyped URL may have a password.
-            None if url.split('/').next().is_some_and(|first| first.contains(':')) => Err(Failure::new(
-                "usage",
-                "the destination is not a URL: begin it with kafka:// or nats://, or with ./ if it is a file",
-            )),
-            None => Ok(Destination::File(url.into())),
-            Some(("kafka", servers)) => match servers.trim_end_matches('/') {
-                servers if servers.is_empty() || servers.contains(['@', '/', '?']) => Err(Failure::new(
-                    "usage",
-                    "a Kafka URL has only servers, as in kafka://one:9092,two:9092. Set KAFKA_SECURITY_PROTOCOL and \
-                     the related variables for TLS and SASL",
-                )),
-                servers => Ok(Destination::Kafka(servers.to_owned())),
-            },
-            Some(("nats" | "tls", _)) => NatsServer::parse(url).map(Destination::Nats),
-            Some((scheme, _)) => Err(Failure::new(
-                "usage",
-                format!("cannot publish to {scheme}://: give kafka://, nats://, the path of a file, or -"),
-            )),
-        }
-    }
-
-    pub fn is_server(&self) -> bool {
-        matches!(self, Destination::Kafka(_) | Destination::Nats(_))
-    }
-
-    /// Opens the sink for the topics that start with `name`. `store` is the directory of the store.
-    pub fn open(&self, name: &str, store: &Path) -> Result<(Box<dyn Sink>, SinkState)> {
-        fn boxed((sink, state): (impl Sink + 'static, SinkState)) -> (Box<dyn Sink>, SinkState) {
-            (Box::new(sink), state)
-        }
-        match self {
-            Destination::Stdout => Ok(boxed((Lines::stdout()?, SinkState::Empty))),
-            Destination::File(path) => Lines::open(path, name, store).map(boxed),
-            Destination::Kafka(servers) => KafkaSink::open(Executor::new()?, servers, name).map(boxed),
-            Destination::Nats(server) => NatsSink::open(Executor::new()?, server, name).map(boxed),
-        }
-    }
-}
-
 /// Runs a client's futures. Its worker thread answers the server's pings while the publisher waits
 /// for commits.
 pub struct Executor(Runtime);
 
 impl Executor {
-#[expect(clippy::disallowed_methods, reason = "its threads report panics")]
+    #[expect(clippy::disallowed_methods, reason = "its threads report panics")]
     pub fn new() -> Result<Executor> {
-        Ok(Executor(Builder::new_multi_thread().worker_threads(1).on_thread_start(maniac_disk::threads::report_panics).enable_all().build()?))
+        Ok(Executor(
+            Builder::new_multi_thread()
+                .worker_threads(1)
+                .on_thread_start(maniac_disk::threads::report_panics)
+                .enable_all()
+                .build()?,
+        ))
     }
 
     /// Returns the future's output, or fails after a signal.
@@ -119,16 +76,5 @@ impl Executor {
                 }
             }
         })
-    }
-}
-
-impl Display for Destination {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Destination::Stdout => formatter.write_str("standard output"),
-            Destination::File(path) => path.display().fmt(formatter),
-            Destination::Kafka(servers) => write!(formatter, "kafka://{servers}"),
-            Destination::Nats(server) => server.fmt(formatter),
-        }
     }
 }

@@ -162,7 +162,9 @@ impl TenantSet {
                 };
             }
         };
-        self.threads.lock().push(threads::spawn(name, threads::restarting(run)).map_err(Error::source)?);
+        self.threads
+            .lock()
+            .push(threads::spawn(name, threads::restarting(run)).map_err(|error| Error::input(error.to_string()))?);
         Ok(())
     }
 

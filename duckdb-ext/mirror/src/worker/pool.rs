@@ -90,7 +90,7 @@ impl WorkerPool {
     }
 
     fn spawn(&self, name: &str, run: impl FnOnce() + Send + 'static) -> Result<()> {
-        self.threads.lock().push(threads::spawn(name, run).map_err(Error::source)?);
+        self.threads.lock().push(threads::spawn(name, run).map_err(|error| Error::input(error.to_string()))?);
         Ok(())
     }
 

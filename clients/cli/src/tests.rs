@@ -1,0 +1,74 @@
+//! The command's decisions that need no extension, as tables of input and expected output.
+
+use std::io::{Error, ErrorKind};
+
+use clap::CommandFactory;
+use serde_json::{Value, json};
+use sqlite_maniac::rusqlite::{self, ffi};
+
+use crate::args::Args;
+use crate::failure::{Failure, FailureKind};
+use crate::output::{object, text};
+use crate::service::read_config;
+
+#[test]
+fn the_arguments_are_consistent() {
+    Args::command().debug_assert();
+}
+
+#[test]
+fn errors_have_kinds_and_exit_codes() {
+    let sqlite =
+        |code, text: &str| Failure::from(rusqlite::Error::SqliteFailure(ffi::Error::new(code), Some(text.into())));
+    let io = |kind| Failure::from(Error::new(kind, "x"));
+    for (failure, shown, code) in [
+        (sqlite(ffi::SQLITE_ERROR, "x"), "sql: x", 1),
+        (sqlite(ffi::SQLITE_BUSY, "x"), "busy: x", 5),
+        (sqlite(ffi::SQLITE_READONLY, "x"), "read only: x", 1),
+        (sqlite(ffi::SQLITE_INTERRUPT, "x"), "interrupted: x", 130),
+        (sqlite(ffi::SQLITE_ERROR, "maniac: stale: x: y"), "stale: x: y", 5),
+        (sqlite(ffi::SQLITE_ERROR, "maniac: broken pipe: x"), "sql: maniac: broken pipe: x", 1),
+        (sqlite_maniac::Error::Open("maniac: not found: x".into()).into(), "not found: x", 4),
+        (sqlite_maniac::Error::Open("x".into()).into(), "unavailable: x", 1),
+        (io(ErrorKind::BrokenPipe), "broken pipe: x", 0),
+        (io(ErrorKind::QuotaExceeded), "full: x", 1),
+        (io(ErrorKind::PermissionDenied), "unavailable: x", 1),
+        (Failure::new(FailureKind::Usage, "x"), "usage: x", 2),
+        (Failure::new(FailureKind::Conflict, "x"), "conflict: x", 3),
+        (Failure::new(FailureKind::Problem, "x"), "problem: x", 3),
+    ] {
+        assert_eq!((failure.to_string().as_str(), failure.kind.exit_code()), (shown, code));
+    }
+}
+
+#[test]
+fn output_escapes_controls_and_keeps_repeated_columns() {
+    for (value, expected) in [(Value::Null, ""), (json!(1.5), "1.5"), (json!("é\n\u{1b}"), r"é\n\u{1b}")] {
+        assert_eq!(text(&value), expected);
+    }
+    assert_eq!(Value::from(object(&["a".into(), "a".into()], vec![1.into(), 2.into()])), json!({"a": 1, "a:2": 2}));
+}
+
+#[test]
+fn a_configuration_is_checked_and_its_paths_start_beside_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let read = |settings: &str| {
+        let path = directory.path().join("maniac.toml");
+        std::fs::write(&path, format!("[[database]]\n{settings}")).unwrap();
+        read_config(&path).map(|(mut services, _)| services.remove(0))
+    };
+    for (settings, reason) in [
+        ("", "number 1 needs `file`"),
+        ("stor = 'a'", "unknown field `stor`"),
+        ("file = 'a'\ncluster = {}", "cannot both follow"),
+        ("store = 'a'\nremote_options = {}", "but no `remote`"),
+        ("store = 'a'\n[[database]]\nstore = './a'", "number 2 has the same store"),
+        ("store = 'a'\n[dashboard]\naddress = '0.0.0.0'", "[dashboard]: "),
+    ] {
+        let failure = read(settings).err().expect(settings);
+        assert!(failure.message.contains(reason), "{failure}");
+    }
+    let service = read("store = 'a'\nkeyfile = '/k'\ncluster = { tls_ca = 'ca', listen = 'x' }").unwrap();
+    assert_eq!((service.store, service.keyfile), (Some(directory.path().join("a")), Some("/k".into())));
+    assert_eq!(json!(service.cluster), json!({"tls_ca": directory.path().join("ca"), "listen": "x"}));
+}
