@@ -17,6 +17,8 @@ mod publication;
 mod rows;
 mod stream;
 mod table;
+#[cfg(test)]
+mod tests;
 
 pub use envelope::Event;
 pub use position::Position;
