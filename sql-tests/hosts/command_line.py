@@ -7,6 +7,7 @@ import pty
 import signal
 import socket
 import subprocess
+import sys
 import time
 
 from following import *
@@ -198,6 +199,29 @@ def progress_and_signals():
         export.send_signal(number)
         assert b"% exported [" in shown and b"B/s" in shown, shown
         assert export.wait() == 130 and sorted(os.listdir()) == ["large.db", "large.maniac"]
+
+
+def clients_share_their_rules():
+    sys.path.insert(0, str(ROOT / "clients/python"))
+    import sqlite_maniac
+
+    with contextlib.closing(create(name="app.db")) as db:
+        db.execute("INSERT INTO t VALUES (1, x'0aff'), (2, 9e999), (3, -9e999), (4, 1.0 / 11)")
+    maniac("follow", "app.db", "--once")
+    changed = [row["new"] for row in maniac_json("diff", "app.db", 0, 1) if row["op"] == "INSERT" and row["table_name"] == "t"]
+    assert changed == maniac_json("sql", "app.db", "SELECT * FROM t")
+    assert [row["v"] for row in changed] == ["x'0AFF'", "Infinity", "-Infinity", 1 / 11]
+
+    os.symlink("app.db", "link.db")
+    pathlib.Path("plain.db").touch()
+    for directory in "lost.db.maniac", "folder", "folder.maniac":
+        os.mkdir(directory)
+    stores = {"app.db": "app.db.maniac", "link.db": "app.db.maniac", "lost.db": "lost.db.maniac"}
+    for path in [*stores, "app.db.maniac", "plain.db", "missing.db", "folder"]:
+        ((store,),) = rows("app.db", f"SELECT maniac_store_of('{path}')")
+        assert (store and os.path.relpath(store)) == stores.get(path), path
+        assert os.path.relpath(sqlite_maniac._store_of(path)) == stores.get(path, path), path
+    assert rows("app.db", "SELECT maniac_store_of('a', 'new'), maniac_store_of(x'ff', 'new')") == [("a.maniac", "x'FF2E6D616E696163'")]
 
 
 run_case(globals())

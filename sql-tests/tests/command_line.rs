@@ -4,7 +4,7 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn branches_are_made_compared_and_merged() {
-    run_cases("command_line.py", &["branches_and_history"]);
+    run_cases("command_line.py", &["branches_and_history", "clients_share_their_rules"]);
 }
 
 #[test]

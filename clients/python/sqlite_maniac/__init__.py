@@ -173,7 +173,7 @@ def _with_mirror(connection: Any, path: StrPath, analytics: Any, at: Version | N
 
 @dataclasses.dataclass(frozen=True)
 class Change:
-    """A row of `maniac_changes`. Keys and values are by column name; a blob is text like `x'00ff'`."""
+    """A row of `maniac_changes`. Keys and values are by column name; a blob is text like `x'00FF'`."""
 
     version: int
     time: datetime.datetime

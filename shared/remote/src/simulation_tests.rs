@@ -6,11 +6,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version, checksum};
 use maniac_disk::sim::{Chances, Last, Sim, World, each_seed};
 use maniac_disk::{Disk, Open};
 use maniac_store::{Commit, Durability, Limits, OpenOptions, Payload, Store, StoreError, Transaction, VersionRef};
+use tracing::span;
 
 use crate::RemoteError;
 use crate::cache::{fetch_missing, restored_disk};
@@ -294,4 +297,42 @@ fn a_restore_replaces_a_manifest_that_lost_its_trailer() {
     }
     assert_eq!(machine.restore(None, FetchMode::Now).unwrap(), LAST);
     assert_restored(machine.disk, LAST);
+}
+
+/// Makes the upload thread panic at its next log event, while `PANICS` is set.
+struct PanickingLog;
+
+static PANICS: AtomicBool = AtomicBool::new(true);
+
+impl tracing::Subscriber for PanickingLog {
+    fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
+        metadata.is_event() && *metadata.level() == tracing::Level::INFO
+    }
+    fn event(&self, _: &tracing::Event<'_>) {
+        assert!(std::thread::current().name() != Some("maniac-upload") || !PANICS.load(SeqCst), "injected");
+    }
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        unreachable!("spans are disabled")
+    }
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+    fn enter(&self, _: &span::Id) {}
+    fn exit(&self, _: &span::Id) {}
+}
+
+/// This test needs the real disk, because the simulation runs no background threads.
+#[test]
+fn an_upload_that_panics_is_reported_and_starts_again() {
+    tracing::subscriber::set_global_default(PanickingLog).unwrap();
+    let (directory, options) = (tempfile::tempdir().unwrap(), OpenOptions { create: true, ..OpenOptions::default() });
+    let store = Store::open_on(files::host_disk(), &directory.path().join("s.maniac"), options).unwrap();
+    commit(&store, Version(1));
+    crate::connect(&store, &format!("file://{}/bucket", directory.path().display()), "", &|| true).unwrap();
+    let (error, timeout) = (|| store.upload_state().progress().unwrap().error, std::time::Duration::from_secs(60));
+    assert!(crate::wait(&store, Version(1), timeout, &|| error().is_none()).is_err());
+    assert!(error().unwrap().contains("\"maniac-upload\" has panicked"));
+    assert!(store.status().unwrap().thread_error.is_some());
+    PANICS.store(false, SeqCst);
+    assert_eq!(crate::wait(&store, Version(1), timeout, &|| true).unwrap(), Version(1));
+    assert_eq!(error(), None);
 }
