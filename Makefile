@@ -13,18 +13,19 @@ MINUTES      := 30
 DENY         := cargo-deny
 DENY_VERSION := 0.20.2
 
+export LIBRARY_PATH := $(if $(LIBRARY_PATH),$(LIBRARY_PATH):)$(CURDIR)/.venv/lib
 export PATH := $(CURDIR)/.venv/cargo/bin:$(PATH)
 # Property tests have the same cases in every run. `make torture` draws new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help setup build release dist manual demo demo-trino slt test-fast test test-dist verify check fix proto proto-check proto-generate bench bench-full torture clean deny-tool
+.PHONY: help setup build release dist manual demo demo-trino slt test-fast test test-hosts test-dist verify check fix proto proto-check proto-generate bench bench-full torture clean deny-tool
 # Cargo and nextest run their own jobs in parallel.
 .NOTPARALLEL:
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1|/p' Makefile | awk -F'|' '{ printf "  make %-10s %s\n", $$1, $$2 }'
 
-setup: setup-test ## install everything that the tests need; DRY_RUN=1 only lists it
+setup: setup-test-hosts ## install what all tiers of tests need; DRY_RUN=1 only lists it
 
 setup-%:
 	@tools/setup.sh $*
@@ -67,15 +68,19 @@ slt: setup-test-fast build ## run one .slt file: make slt FILE=merge/columns
 test-fast: setup-test-fast build ## run the unit tests, and the .slt files in one configuration
 	@tools/test.sh fast
 
-test: setup build ## run all tests; ONLY=text runs those whose names contain the text
-	@tools/test.sh all '$(ONLY)'
+test: setup-test build ## test every feature, without root; ONLY=text runs the tests whose names contain the text
+	@tools/test.sh default '$(ONLY)'
+
+test-hosts: setup build ## test with other languages, DuckDB versions, servers and a browser; takes ONLY=text too
+	@tools/test.sh hosts '$(ONLY)'
 
 test-dist: setup-test-dist dist manual ## install each package in an empty environment, and run the manual's examples
 	MANIAC_PACKAGES=dist/packages $(PYTHON) -m unittest discover -v -s tools -p test_packages.py
 
-verify: setup check test ## check format, clippy, licences and advisories, then run all tests
+verify: check test-hosts test ## run the checks and both tiers of tests, as CI does
 
-check: deny-tool proto-check ## what `verify` does, without the tests
+check: setup-check deny-tool proto-check ## check the format, lints, licences and advisories
+	.venv/bin/ruff check
 	@for w in $(WORKSPACES); do echo "fmt $$w"; cargo fmt --manifest-path $$w --all -- --check || exit 1; done
 	@for w in $(WORKSPACES); do echo "clippy $$w"; (cd $$(dirname $$w) && cargo clippy --workspace --all-targets --locked -- -D warnings) || exit 1; done
 	@for w in $(WORKSPACES); do echo "deny $$w"; $(DENY) --manifest-path $$w check --hide-inclusion-graph bans licenses sources || exit 1; done
@@ -84,7 +89,8 @@ check: deny-tool proto-check ## what `verify` does, without the tests
 	    for w in $(WORKSPACES); do $(DENY) --manifest-path $$w check advisories || exit 1; done; \
 	else echo "deny: ADVISORIES NOT CHECKED, their database could not be fetched"; fi
 
-fix: ## format, and apply what clippy can apply
+fix: setup-check ## format, and apply the fixes of clippy and ruff
+	.venv/bin/ruff check --fix-only
 	@for w in $(WORKSPACES); do cargo fmt --manifest-path $$w --all && \
 	    (cd $$(dirname $$w) && cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged) || exit 1; done
 

@@ -200,7 +200,7 @@ def comparison_rate():
     with application(journal_mode="TRUNCATE") as (db, _), contextlib.closing(connect(name="app.db.maniac?vfs=maniac")) as store:
         db.execute("WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 1e6) INSERT INTO t SELECT i, i, hex(randomblob(100)) FROM s")
         rates = []
-        for n in range(10):
+        for _ in range(10):
             db.execute("UPDATE t SET n = n + 1 WHERE id = 7")
             start = time.perf_counter()
             store.execute("SELECT maniac_follow(?)", [f"{DIRECTORY}/app.db"]).fetchall()

@@ -115,7 +115,7 @@ routing_load_ms, _ = timed(mirror, "CALL maniac_attach('shop.maniac', routing :=
 mirror.execute("USE shop")
 
 queries, rounds = list(workload(random.Random(50), QUERIES)), []
-for turn in range(ROUNDS):
+for _ in range(ROUNDS):
     engines = [(plain, ""), (connect(), "/*+ mirror */"), (mirror, ""), (connect(), "")]
     results = [[timed(connection, hint + sql) for sql in queries] for connection, hint in engines]
     for sql, (_, expected), (_, hinted), _, (_, found) in zip(queries, *results):

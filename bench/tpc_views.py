@@ -23,6 +23,7 @@ os.environ.update(DIST=str(EXTENSION.parent), DUCKLAKE=str(ROOT / ".venv/tools/d
 sys.path[:0] = [str(ROOT / ".venv/hosts/1.5.5"), str(ROOT / "sql-tests/hosts")]
 import apsw
 import duckdb
+
 from tpc import generate
 
 

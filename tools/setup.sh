@@ -2,31 +2,35 @@
 # Installs what a make target needs and the machine lacks, after listing it. Each level includes
 # the levels before it:
 #
-#   build      a C and a C++ compiler
-#   demo       sqlite3, Python, DuckDB, DuckLake and the demo's data
-#   test-fast  cargo-nextest and openssl
-#   test       the other hosts and servers
-#   test-dist  Zig and mdBook
+#   build       a C and a C++ compiler
+#   demo        sqlite3, openssl, Python, DuckDB, DuckLake and the demo's data
+#   test-fast   cargo-nextest
+#   test        more Python packages, and nothing that needs root
+#   test-hosts  other languages, other versions of DuckDB, servers and a browser
+#   test-dist   Zig and mdBook
 #
-# `dist`, `manual` and `trino` are the level `demo`, with Zig, mdBook or Trino.
+# `check`, `dist`, `manual` and `trino` are the level `demo`, with ruff, Zig, mdBook or Trino.
 #
-# System packages come from apt. Everything else goes to .venv/. With DRY_RUN=1, the script only
-# prints the list.
+# System packages come from apt, and their services are neither started nor enabled. Everything else
+# goes to .venv/. With DRY_RUN=1, the script only prints the list.
 set -eu
 cd "$(dirname "$0")/.."
 
 NEXTEST_VERSION=0.9.143
 MDBOOK_VERSION=0.5.4
 TRINO_VERSION=434
-# The newest DuckDB that the extension must refuse, the one that has a DuckLake, and the newest two.
-DUCKDB_VERSIONS="1.4.4 1.5.5 1.5.6 2.0.1"
+RUFF_VERSION=0.17.8
+DUCKDB_VERSION=1.5.5
+# The newest DuckDB that the extension must refuse, and the newest two.
+OTHER_DUCKDB_VERSIONS="1.4.4 1.5.6 2.0.1"
 
 case ${1:-} in
 build) level=1 ;;
-demo | dist | manual | trino) level=2 ;;
+demo | check | dist | manual | trino) level=2 ;;
 test-fast) level=3 ;;
-test | test-dist) level=4 ;;
-*) echo "usage: tools/setup.sh build|demo|test-fast|test|dist|manual|trino|test-dist" >&2 && exit 2 ;;
+test) level=4 ;;
+test-hosts | test-dist) level=5 ;;
+*) echo "usage: tools/setup.sh build|demo|test-fast|test|test-hosts|check|dist|manual|trino|test-dist" >&2 && exit 2 ;;
 esac
 command -v cargo >/dev/null || { echo "setup: Rust 1.95 or newer is required; see https://rustup.rs" >&2; exit 1; }
 PATH=$PWD/.venv/cargo/bin:$PATH
@@ -47,7 +51,10 @@ pins() {
     nextest) echo "$NEXTEST_VERSION" ;;
     mdbook) echo "$MDBOOK_VERSION" ;;
     trino) echo "$TRINO_VERSION" ;;
-    duckdb) echo "$DUCKDB_VERSIONS" ;;
+    ruff) echo "$RUFF_VERSION" ;;
+    duckdb) echo "$DUCKDB_VERSION" ;;
+    other_duckdbs) echo "$OTHER_DUCKDB_VERSIONS" ;;
+    libsqlite3) cc -print-file-name=libsqlite3.so.0 ;;
     node) cat tools/requirements-node.txt sql-tests/hosts/node/package-lock.json ;;
     *) cat "tools/requirements-$1.txt" ;;
     esac
@@ -95,12 +102,18 @@ install_test() {
     .venv/bin/python tools/link_tools.py .venv/tools
 }
 
-install_duckdb() { for version in $DUCKDB_VERSIONS; do pip_host "$version" "duckdb==$version"; done; }
+install_ruff() { pip "ruff==$RUFF_VERSION"; }
+install_duckdb() { pip_host "$DUCKDB_VERSION" "duckdb==$DUCKDB_VERSION"; }
+install_other_duckdbs() { for version in $OTHER_DUCKDB_VERSIONS; do pip_host "$version" "duckdb==$version"; done; }
 install_events() { pip_host events -r tools/requirements-events.txt; }
 install_iceberg() { pip_host iceberg -r tools/requirements-iceberg.txt; }
+install_sail() { pip_host sail -r tools/requirements-sail.txt; }
 install_orms() { pip_host orms -r tools/requirements-orms.txt; }
 install_pocketbase() { pip_host pocketbase -r tools/requirements-pocketbase.txt; }
 install_s3() { pip_host s3 -r tools/requirements-s3.txt; }
+
+# The linker needs this name, which a system has only with SQLite's development package.
+install_libsqlite3() { ln -sf "$(pins libsqlite3)" .venv/lib/libsqlite3.so; }
 
 install_trino() {
     command -v micromamba >/dev/null || { echo "setup: Trino comes from conda-forge; install micromamba first" >&2; exit 1; }
@@ -124,20 +137,46 @@ install_node() (
     rm -rf deps build/Release/obj* build/Release/test_extension.node
 )
 
+# Installs Debian packages as root. Debian would start their servers, at once and at each boot.
+apt_install() {
+    # shellcheck disable=SC2016 # the inner shell expands the variables
+    $sudo sh -euc '
+        policy=/usr/sbin/policy-rc.d
+        if [ ! -e $policy ]; then
+            trap "rm $policy" EXIT
+            trap exit HUP INT TERM
+            printf "#!/bin/sh\nexit 101\n" >$policy && chmod +x $policy
+        fi
+        enabled() { ls /etc/systemd/system/multi-user.target.wants 2>/dev/null || true; }
+        before=$(enabled)
+        apt-get update -q
+        DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "$@"
+        if command -v systemctl >/dev/null; then
+            enabled | grep -vxF "$before" | xargs -r systemctl disable
+        fi' sh "$@"
+}
+
 package "gcc libc6-dev" command -v cc
 package g++ command -v c++
 package binutils command -v objcopy
 if [ $level -ge 2 ]; then
     package sqlite3 command -v sqlite3
+    package openssl command -v openssl
     package "python3 python3-venv" python3 -c 'import ensurepip, venv'
     component demo "DuckDB, DuckLake and the demo's data"
 fi
 if [ $level -ge 3 ]; then
-    package openssl command -v openssl
     cargo nextest show-config version >/dev/null 2>&1 ||
         component nextest "cargo-nextest $NEXTEST_VERSION (compiled from source, which takes some minutes)"
 fi
 if [ $level -ge 4 ]; then
+    component test "apsw and five DuckDB extensions"
+    component duckdb "DuckDB for Python ($DUCKDB_VERSION)"
+    component iceberg "PyIceberg"
+    component s3 "moto, an S3 server"
+    component libsqlite3 "a link to the system's SQLite library"
+fi
+if [ $level -ge 5 ]; then
     package libsqlite3-dev test -e /usr/include/sqlite3.h
     package postgresql ls /usr/lib/postgresql/*/bin/postgres
     package "php-cli php-sqlite3" php -r "new SQLite3(':memory:'); new PDO('sqlite::memory:');"
@@ -152,23 +191,20 @@ if [ $level -ge 4 ]; then
     package faketime command -v faketime
     package nats-server env PATH="$PATH:/usr/sbin" nats-server -v
     package iproute2 command -v ip
-    package procps env kill -l
-    component test "apsw and four DuckDB extensions"
-    component duckdb "DuckDB for Python ($DUCKDB_VERSIONS)"
+    component other_duckdbs "DuckDB for Python ($OTHER_DUCKDB_VERSIONS)"
     component events "clients for Kafka and NATS"
-    component iceberg "PyIceberg and Sail, which read Iceberg tables"
+    component sail "Sail, which reads Iceberg tables"
     component orms "Django, SQLAlchemy and Alembic"
     component pocketbase "PocketBase, an application with SQLite built in"
-    component s3 "moto, an S3 server"
     component pytest "pytest and pytest-xdist"
     component dbt "dbt and dbt-duckdb"
     component node "Node, better-sqlite3 and DuckDB for Node"
 fi
 if [ "$1" = trino ]; then
-    component test "apsw and four DuckDB extensions"
+    component test "apsw and five DuckDB extensions"
     component trino "Trino $TRINO_VERSION and Java (1.4 GB)"
 fi
-case $1 in dist) package openssl command -v openssl ;; esac
+case $1 in check) component ruff "ruff $RUFF_VERSION" ;; esac
 case $1 in dist | test-dist) component dist "Zig and cargo-zigbuild" ;; esac
 case $1 in manual | test-dist) component mdbook "mdBook $MDBOOK_VERSION (compiled from source)" ;; esac
 
@@ -188,9 +224,8 @@ if [ -n "$packages" ]; then
         command -v $program >/dev/null ||
             { echo "setup: $program is missing. Install these packages, then try again:$packages" >&2; exit 1; }
     done
-    $sudo apt-get update -q
     # shellcheck disable=SC2086 # a list of package names
-    $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends $packages
+    apt_install $packages
 fi
 for name in $components; do
     "install_$name"

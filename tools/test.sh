@@ -1,9 +1,10 @@
 #!/bin/sh
 # Runs tests against dist/. The Makefile calls it after the setup and the build.
 #
-#   test.sh slt FILE    one .slt file, by its path or as folder/name
-#   test.sh fast        the unit tests, and the .slt files in the default configuration
-#   test.sh all [TEXT]  all workspaces, even after a failure; with TEXT, only tests whose names contain it
+#   test.sh slt FILE        one .slt file, by its path or as folder/name
+#   test.sh fast            the unit tests, and the .slt files in the default configuration
+#   test.sh default [TEXT]  the tests of `make test`; with TEXT, only those whose names contain it
+#   test.sh hosts [TEXT]    the others. The filter in .config/nextest.toml separates the two tiers.
 set -u
 cd "$(dirname "$0")/.." || exit
 root=$PWD
@@ -30,22 +31,47 @@ fast)
     ;;
 esac
 
-only=${2:-}
+tier=$1 only=${2:-}
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
 
+filter="default()"
+[ "$tier" = default ] || filter="not default()"
+
+# A test's name ends with the privilege that it needs. Without that, nextest counts it as skipped.
+skip() {
+    filter="$filter & not test(/_$1\$/)"
+    echo "SKIPPED the tests named *_$1, because $2." >>"$logs/skipped"
+}
+: >"$logs/skipped"
+[ "$(id -u)" -eq 0 ] || skip as_root "this user is not root"
+unshare -rm mount -t tmpfs tmpfs /tmp 2>/dev/null || skip in_a_namespace "\`unshare -rm\` is not permitted"
+[ "$tier" = default ] || unshare -nm true 2>/dev/null || skip in_a_network "this user cannot create network namespaces"
+
+enter_clients() { cd clients && export MANIAC_LIB_DIR="$root/dist"; }
+
 suite() (
+    # shellcheck disable=SC2046 # a list of file names
     case $1 in
-    tools) exec .venv/bin/python -m unittest discover -q -s tools -p 'test_*.py' ;;
-    oracle) cd oracle ;;
-    clients) cd clients && export MANIAC_LIB_DIR="$root/dist" ;;
+    tools) cd tools && exec ../.venv/bin/python -m unittest -q $(find test_*.py ! -name test_packages.py) ;;
+    packages) exec .venv/bin/python -m unittest discover -q -s tools -p test_packages.py ;;
+    doctests) cargo test --locked --workspace --doc && enter_clients && exec cargo test --locked --workspace --doc ;;
+    clients) enter_clients ;;
     # The tests preload a library that they do not link.
-    torture) cd torture && cargo build --locked -p maniac-faults ;;
-    esac && nextest ${only:+--no-tests=pass -- "$only"}
+    torture) cd sql-tests/torture && cargo build --locked --workspace --lib ;;
+    esac && nextest --ignore-default-filter -E "$filter" --no-tests=pass ${only:+-- "$only"}
 )
 
-suites="root clients oracle torture"
-[ -n "$only" ] || suites="tools $suites"
+result() {
+    sed -n 's/^ *Summary //p; /^Ran [0-9]/p' "$1"
+    awk '/Doc-tests/ { doc = 1 } doc && /^test result/ { n += $4 } END { if (doc) print n " passed" }' "$1"
+}
+
+case $tier in
+default) suites="root clients torture" others="tools doctests" ;;
+hosts) suites="root torture" others=packages ;;
+esac
+[ -n "$only" ] || suites="$others $suites"
 for name in $suites; do
     echo "== $name"
     # POSIX sh has no pipefail.
@@ -56,7 +82,9 @@ echo "== summary"
 status=0
 for name in $suites; do
     if [ -e "$logs/$name.ok" ]; then verdict=ok; else verdict=FAILED status=1; fi
-    printf '%-7s %-8s %s\n' $verdict "$name" "$(sed -n 's/^ *Summary //p; /^Ran [0-9]/p' "$logs/$name.log")"
+    printf '%-7s %-8s %s\n' $verdict "$name" "$(result "$logs/$name.log")"
 done
+cat "$logs/skipped"
+echo "The other skipped tests belong to another tier: make test, make test-hosts or make torture."
 grep -q 'Summary.* [1-9][0-9]* tests\? run' "$logs"/*.log || { echo "No test ran${only:+ for ONLY=$only}." >&2; exit 1; }
 exit $status

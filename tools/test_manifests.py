@@ -2,10 +2,11 @@
 
 import pathlib
 import re
+import tomllib
 import unittest
 
 ROOT = pathlib.Path(__file__).parent.parent
-MANIFESTS = [path for depth in ("", "[!.]*/", "[!.]*/*/") for path in ROOT.glob(f"{depth}Cargo.toml")]
+MANIFESTS = [path for depth in ("", "[!.]*/", "[!.]*/*/", "sql-tests/*/*/") for path in ROOT.glob(f"{depth}Cargo.toml")]
 
 
 class Manifests(unittest.TestCase):
@@ -24,6 +25,19 @@ class Manifests(unittest.TestCase):
         versions = [re.findall(r'^version = "(.*)"', (ROOT / name).read_text(), re.MULTILINE) for name in ("Cargo.toml", "clients/Cargo.toml")]
         self.assertEqual(versions[0], versions[1])
         self.assertIn(f"sqlite-maniac-{versions[0][0]}.tgz", (ROOT / "docs/install.md").read_text())
+
+    def test_the_three_lock_files_agree(self):
+        """The workspaces share one target directory, so another version would be compiled again."""
+        workspaces = [path.parent for path in MANIFESTS if "target" not in path.relative_to(ROOT).parts and "workspace" in tomllib.loads(path.read_text())]
+        self.assertEqual(len(workspaces), 3)
+        versions = {}
+        for workspace in workspaces:
+            for package in tomllib.loads((workspace / "Cargo.lock").read_text())["package"]:
+                name, version = package["name"], package["version"]
+                first = versions.setdefault((name, re.match(r"(0\.)*\d+", version)[0]), version)
+                # The extension needs the bindings of the oldest DuckDB, and the client those of the newest.
+                if name != "libduckdb-sys":
+                    self.assertEqual(version, first, f"in {workspace}, run: cargo update {name}@{version} --precise {first}")
 
 
 if __name__ == "__main__":

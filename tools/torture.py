@@ -1,6 +1,6 @@
 """Runs the random tests with new seeds until a time budget is spent. `make torture` calls it.
 
-The suite that has used the least time runs next. A suite starts at scale 1, which is about its
+The suite that has used the least time runs next. A suite starts at scale 1, which is at least its
 length in `make test`, and doubles its scale while its share of the budget allows. No run starts
 after the deadline, and no run is interrupted. Compiling does not count against the budget.
 """
@@ -18,6 +18,7 @@ import time
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 LOGS = TARGET / "torture-logs"
+TORTURE = "sql-tests/torture"
 NEXTEST = f"cargo nextest run --locked --workspace --config-file '{ROOT}/.config/nextest.toml' --profile torture"
 
 
@@ -38,13 +39,13 @@ class Suite:
 
 
 def build(workspace):
-    shim = " && cargo build --locked -p maniac-faults" if workspace == "torture" else ""
+    shim = " && cargo build --locked -p maniac-faults" if workspace == TORTURE else ""
     return f"cd {workspace} && {NEXTEST} --no-run{shim}"
 
 
 def tests(crate, pattern, variables="", prepare=(), max_scale=64, **sizes):
     """Returns a suite of the tests in a crate whose names start with a regular expression."""
-    workspace = crate if crate in ("oracle", "torture") else "."
+    workspace = {"oracle": "clients", "torture": TORTURE}.get(crate, ".")
     selection = f"package(/^maniac-({crate})$/) & test(/^({pattern})/)"
     command = f"cd {workspace} && {variables} {NEXTEST} --test-threads 1 -E '{selection}'"
     return Suite(command, [build(workspace), *prepare], sizes, max_scale if sizes else 1)
@@ -83,7 +84,7 @@ SUITES = {
     "connection_simulation": tests("connection", "(model|simulation)::", CASES=300),
     "raft_simulation": tests("raft", "simulation::", CASES=40),
     "interrupted": tests("store", "interrupted::", STRIDE=9),
-    "fuzz": tests("fuzz", "", INPUTS=1000),
+    "fuzz": tests("fuzz", "", INPUTS=2000),
     "crash": tests("torture", "crash::", ROUNDS=50),
     "many_stores": tests("torture", "many_stores::", ROUNDS=100),
     "lost_writes": tests("torture", "lost_writes::", ROUNDS=30),
@@ -92,16 +93,19 @@ SUITES = {
     "linearizable": tests("torture", "linearizable::", ROUNDS=8),
     "faults": tests("torture", "faults::", STRIDE=4),
     "big": Suite(
-        f"'{TARGET}/debug/torture-worker' big $((MANIAC_GIGABYTES + 1))", [build("torture")], {"GIGABYTES": 1}, 4
+        f"'{TARGET}/debug/torture-worker' big $((MANIAC_GIGABYTES + 1))", [build(TORTURE)], {"GIGABYTES": 1}, 4
     ),
-    "capture": tests("oracle", "random::", CASES=30),
+    "capture": tests("oracle", "random::", CASES=60),
     "damage": tests("oracle", "damage::", CASES=1000),
     "apply": tests("oracle", "apply::", CASES=200),
-    "merge_matrix": tests("oracle", "merge_matrix::", STRIDE=37),
+    "merge_matrix": tests("oracle", "merge_matrix::", STRIDE=23),
+    "small_merge_matrices": tests("oracle", "merge_matrix::(fts|rtree|foreign_keys)", max_scale=2, STRIDE=3),
+    "faults_of_many_writers": tests("torture", "faults_of_many_writers::", ROUNDS=24),
+    "kill_nine": sql("kill_nine::", ROUNDS=50),
     "schema_merges": sql("schema_merges::", CASES=60),
     "merge_graphs": sql("merge_graphs::", CASES=30),
     "virtual_merges": sql("virtual_merges::", CASES=40),
-    "followed_files": sql("followed_files::random_", max_scale=8, SCALE=1),
+    "followed_files": sql("followed_files::random_", max_scale=8, SCALE=4),
     "fast_forwards": sql("merge_options::random_"),
     "migrations": sql("migrations::random_"),
     "clones": sql("clones::random_"),
@@ -116,7 +120,7 @@ SUITES = {
     "catalog_faults": sql("catalog_faults::random_", max_scale=1, ALL=1),
     "trino": Suite(".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4),
     "trino_rules": Suite(TRINO_RULES, ["tools/setup.sh trino"], {}, 1),
-    "buckets": sql(BUCKETS, CASES=2),
+    "buckets": sql(BUCKETS, CASES=3),
     "bucket_kills": sql("bucket_kills::", STRIDE=41),
     # A second S3 server, so that no quirk of the first is mistaken for the protocol.
     "other_s3": sql(
@@ -130,12 +134,13 @@ SUITES = {
     # In this build, the mirror reloads every changed table instead of applying its changes.
     "mirror_copies": sql("mirror_histories::", f"{LONG} MANIAC_DIST='{TARGET}/copy-all'", [COPY_ALL], CASES=1),
     "mirror_kills": sql("mirror_kills::.*in_large", "MANIAC_ROUNDS=2", max_scale=32, ROWS=100_000),
-    "mirror_numbers": sql("mirror_numbers::", CASES=1),
+    "stream_kills": sql("mirror_kills::.*(through_kills|batches)", max_scale=8, ROUNDS=6),
+    "mirror_numbers": sql("mirror_numbers::", CASES=4),
     "mapped_histories": sql("mapped_histories::", LONG, CASES=1),
     "history_batches": sql("history_batches::", CASES=2),
     "located_keys": sql("located_keys::", max_scale=4, STEPS=15),
-    "branches_over": sql("branches_over::", LONG, CASES=1),
-    "materialized_views": sql("materialized_views::(views|random)_", LONG, CASES=1),
+    "branches_over": sql("branches_over::", LONG, CASES=2),
+    "materialized_views": sql("materialized_views::(views|random)_", "MANIAC_STEPS=30", CASES=5),
     "composed_views": with_ignored(sql("materialized_views::composed_", max_scale=4, STEPS=5)),
     "tpc_views": with_ignored(sql("materialized_views::tpc")),
     "tier_times": sql("tier_times::", LONG, CASES=1),

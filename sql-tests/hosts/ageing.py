@@ -26,9 +26,12 @@ if "FAKETIME_TIMESTAMP_FILE" not in os.environ:
     )
     os.execv(sys.executable, [sys.executable, *sys.argv])
 
+import contextlib
+import pathlib
 import select
 
-from monitored import *
+from following import STORE, Service, catch_up, connect, contents, create, duckdb, run_case, store, value
+from monitored import LAKE, free_port, shop
 
 HOUR, DAY = 3600, 86400
 DAYS = int(os.environ.get("MANIAC_DAYS", 48))

@@ -1,9 +1,10 @@
 """Helpers for the tests of merges, migrations and clones."""
 
 import collections
-import random
+import json
+import os
 
-from following import *
+from following import connect, value
 
 SEED, SCALE = int(os.environ.get("MANIAC_SEED", 1)), int(os.environ.get("MANIAC_SCALE", 1))
 

@@ -4,12 +4,19 @@ After each fault a reader without the extension must see what SQLite has. MANIAC
 rows and the statements, and MANIAC_ALL=1 breaks the connection at every distinct statement.
 """
 
+import contextlib
 import itertools
+import json
+import os
+import pathlib
 import random
 import re
+import shutil
+import sys
+import threading
 import zlib
 
-from lake_catalog import *
+from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_store
 
 SEED, ALL = int(os.environ.get("MANIAC_SEED", 1)), "MANIAC_ALL" in os.environ
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"

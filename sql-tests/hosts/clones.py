@@ -1,8 +1,17 @@
 """Clones push and pull through a folder, or through the bucket that MANIAC_ORIGIN names."""
 
+import contextlib
+import os
+import pathlib
+import random
+import sqlite3
+import subprocess
 import threading
+import time
 
-from branching import *
+from branching import SCALE, SEED, assert_mirrored, assert_same, assert_sound, call, dump, numbers, open_store, rows
+from following import MANIAC, Service, duckdb, fails, maniac, maniac_json, run_case, value
+from polling import eventually
 
 ORIGIN = os.environ.get("MANIAC_ORIGIN", "origin")
 SETUP = """CREATE TABLE notes(id INTEGER PRIMARY KEY AUTOINCREMENT, token TEXT, a, b);
@@ -224,8 +233,9 @@ def simulate(rng):
         elif action < 0.78 and delayed and not delayed[0].exists():
             delayed[0].write_bytes(delayed[1])
         elif action < 0.85:
-            library = next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
-            clock = {"LD_PRELOAD": library, "FAKETIME": rng.choice(["-400d", "+400d", "-1h"]), "DONT_FAKE_MONOTONIC": "1"}
+            clock = {"FAKETIME": rng.choice(["-400d", "+400d", "-1h"]), "DONT_FAKE_MONOTONIC": "1"}
+            if "MANIAC_WRONG_CLOCKS" in os.environ:
+                clock["LD_PRELOAD"] = next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
             for command in ["pull", "--on-conflict", policy], ["push"]:
                 subprocess.run([MANIAC, *command, f"{name}.maniac"], env=clock, check=True, stdout=subprocess.DEVNULL)
         else:

@@ -9,7 +9,8 @@ import socket
 import subprocess
 import time
 
-from following import *
+from following import MANIAC, ROOT, Service, connect, create, maniac, maniac_json, run_case, value
+from polling import eventually
 
 BUCKET = f"file://{os.getcwd()}/bucket"
 

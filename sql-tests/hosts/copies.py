@@ -8,10 +8,24 @@ import random
 import shutil
 import struct
 import subprocess
-import sys
 import tempfile
 
-from following import *
+from following import (
+    DIST,
+    MANIAC,
+    STORE,
+    Service,
+    catch_up,
+    connect,
+    duckdb,
+    fails,
+    maniac,
+    maniac_json,
+    run_case,
+    store,
+    value,
+)
+from polling import eventually
 
 BUCKET = f"file://{os.getcwd()}/bucket"
 OWNER, GROUP, OTHER = 4201, 4202, 4203
@@ -57,9 +71,7 @@ def copies(prefix):
 
 
 def require_root():
-    if os.geteuid() != 0:
-        print("skipped: only root can act as other users", file=sys.stderr)
-        sys.exit(0)
+    assert os.geteuid() == 0, "only root can act as other users"
     # Other users may be unable to reach the build directory.
     for program in MANIAC, DIST / "maniac.so":
         shutil.copy(program, ".")
@@ -190,7 +202,8 @@ def encrypted_pages_are_not_edited():
             # These bytes would mean a WAL and page checksums.
             pages = [prefix + b"\2\2\x08" + noise(4075), noise(4096)]
             commit_pages(f"file:{uri}&branch={branch}", pages)
-            main = pages if branch == "main" else main
+            if branch == "main":
+                main = pages
         for call in "maniac_merge('try')", "maniac_reset(1)":
             fails(lambda: run(f"SELECT {call}", uri), "SQLCipher")
         run(f"SELECT maniac_export('{number}.db')", uri)

@@ -1,9 +1,26 @@
 """The dashboard in headless Chromium. MANIAC_SCREENSHOTS names a directory for screenshots."""
 
 import base64
+import contextlib
+import json
+import os
+import pathlib
 import urllib.request
 
-from monitored import *
+from following import connect, duckdb, run_case, value
+from monitored import (
+    LAKE,
+    TOKEN,
+    background,
+    dashboard,
+    free_port,
+    is_listening,
+    served_cluster,
+    serving,
+    shop,
+    token_file,
+)
+from polling import eventually
 
 # A name that would become an element if it were not escaped.
 MARKUP = "<i>x</i>"

@@ -10,7 +10,8 @@ import subprocess
 import time
 
 from event_consumer import Consumer, File, Kafka, Nats, of_lines, of_sql, tables_of
-from following import *
+from following import MANIAC, Service, connect, create, duckdb, fails, maniac, maniac_json, run_case, value
+from polling import eventually
 
 SHOP = "shop.maniac"
 ROWS = "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {}) SELECT i, 'row ' || i FROM s"

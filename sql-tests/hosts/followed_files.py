@@ -8,7 +8,25 @@ import shutil
 import subprocess
 import sys
 
-from following import *
+from following import (
+    MANIAC,
+    STORE,
+    WITHOUT_INOTIFY,
+    Service,
+    assert_equal_to_file,
+    catch_up,
+    connect,
+    contents,
+    create,
+    fails,
+    kinds,
+    maniac,
+    maniac_json,
+    run_case,
+    store,
+    value,
+)
+from polling import eventually
 
 WAL, SHM = pathlib.Path("app.db-wal"), pathlib.Path("app.db-shm")
 FRAME = 24 + 4096

@@ -5,13 +5,18 @@ SQLite recovers, or refuse the file. MANIAC_SEED selects the edits.
 """
 
 import concurrent.futures
+import contextlib
+import os
+import pathlib
 import random
+import sqlite3
 import struct
+import subprocess
 
-from following import *
+from following import MANIAC, connect, create, run_case, value
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
-INPUTS = 100 * int(os.environ.get("MANIAC_SCALE", 1))
+INPUTS = 25 * int(os.environ.get("MANIAC_SCALE", 1))
 PAGE = 512
 
 

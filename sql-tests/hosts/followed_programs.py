@@ -7,7 +7,7 @@ import socket
 import subprocess
 import urllib.request
 
-from following import *
+from following import ROOT, STORE, assert_equal_to_file, duckdb, maniac, run_case
 
 
 def fossil():

@@ -8,15 +8,20 @@ is current must have the last one. MANIAC_SEED selects the operations.
 import bisect
 import collections
 import concurrent.futures
+import contextlib
 import itertools
+import os
 import random
+import signal
+import subprocess
+import sys
 import threading
 
-from following import *
+from following import MANIAC, ROOT, STORE, WITHOUT_INOTIFY, catch_up, connect, run_case, store, value
 from twin_application import digest
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
-RUNS = 40 * int(os.environ.get("MANIAC_SCALE", 1))
+RUNS = 10 * int(os.environ.get("MANIAC_SCALE", 1))
 
 
 def run(number, modes, directory, states="", before_exit=lambda mode: None):

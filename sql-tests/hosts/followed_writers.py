@@ -8,10 +8,10 @@ import contextlib
 import os
 import random
 import subprocess
-import sys
 import time
 
-from following import *
+from following import ROOT, STORE, Service, assert_equal_to_file, connect, create, run_case, store, value
+from polling import eventually
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 DIGEST = "SELECT count(*) || ':' || total(id * length(v) + unicode(hex(substr(v, -1)))) FROM t"

@@ -23,7 +23,6 @@ from following import (
     connect,
     create,
     duckdb,
-    eventually,
     fails,
     kinds,
     maniac,
@@ -31,6 +30,7 @@ from following import (
     store,
     value,
 )
+from polling import eventually
 
 MB = 1 << 20
 OUTSIDE = pathlib.Path.cwd()

@@ -11,7 +11,6 @@ import signal
 import sqlite3
 import subprocess
 import sys
-import time
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 DIST = pathlib.Path(sys.argv[1]).parent
@@ -79,14 +78,6 @@ def fails(call, *texts):
         assert all(text in str(error) for text in texts), error
     else:
         raise AssertionError(f"no error with {texts}")
-
-
-def eventually(condition):
-    deadline = time.monotonic() + 120
-    while not (result := condition()):
-        assert time.monotonic() < deadline, "the condition stays false"
-        time.sleep(0.01)
-    return result
 
 
 def maniac(*arguments, code=0, stdin=None):

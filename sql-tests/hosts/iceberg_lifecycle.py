@@ -1,11 +1,41 @@
 """Publishing to Iceberg under maintenance, restarts and kills. PyIceberg reads."""
 
+import contextlib
 import csv
+import os
+import pathlib
 import random
 import select
 import subprocess
+import sys
+import time
 
-from iceberg_readers import *
+from iceberg_readers import (
+    DIST,
+    LAKE,
+    PROPERTIES,
+    ROOT,
+    PyIceberg,
+    assert_no_garbage,
+    assert_rows,
+    assert_snapshot,
+    assert_snapshots,
+    copies,
+    entries,
+    head,
+    numbers,
+    open_store,
+    refused,
+    rows,
+    start_duckdb,
+    tuples,
+    version_of,
+)
+from polling import eventually
+
+# isort: split
+# iceberg_readers has put this package on the path.
+from pyiceberg.table import StaticTable
 
 SEED, SCALE = int(os.environ.get("MANIAC_SEED", 1)), int(os.environ.get("MANIAC_SCALE", 1))
 ORDERS = f"""CREATE TABLE t(id INTEGER PRIMARY KEY, k INTEGER, v TEXT);

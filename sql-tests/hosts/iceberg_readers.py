@@ -11,7 +11,6 @@ import decimal
 import os
 import pathlib
 import sys
-import time
 import uuid
 import warnings
 
@@ -19,11 +18,10 @@ import apsw
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 DIST = pathlib.Path(sys.argv[1]).parent
-sys.path[:0] = [str(ROOT / folder) for folder in (".venv/hosts/iceberg", ".venv/hosts/1.5.5", "tools")]
+sys.path[:0] = [str(ROOT / folder) for folder in (".venv/hosts/iceberg", ".venv/hosts/sail", ".venv/hosts/1.5.5", "tools")]
 warnings.filterwarnings("ignore", module="pyspark")
 
 from pyiceberg.catalog.rest import RestCatalog
-from pyiceberg.table import StaticTable
 
 DUCKLAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'"
 #: The statements that attach the lake. MANIAC_LAKE selects another catalog, or a bucket.
@@ -51,14 +49,6 @@ def head(db):
 
 def numbers(count):
     return f"(WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {count}) SELECT i FROM s)"
-
-
-def eventually(condition):
-    deadline = time.monotonic() + 120
-    while not (result := condition()):
-        assert time.monotonic() < deadline, "the condition stays false"
-        time.sleep(0.05)
-    return result
 
 
 def start_duckdb(lake=LAKE):

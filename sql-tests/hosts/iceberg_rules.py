@@ -4,10 +4,29 @@ A case's docstring names the reader and version that shows the fault. All reader
 The argument `readers` selects PyIceberg and Sail, and `trino` a Trino cluster.
 """
 
+import contextlib
+import pathlib
+import sys
 import urllib.request
 
-from iceberg_readers import *
+from iceberg_readers import (
+    DUCKLAKE,
+    PyIceberg,
+    Sail,
+    Trino,
+    assert_rows,
+    assert_snapshots,
+    copies,
+    entries,
+    numbers,
+    open_store,
+    refused,
+    rows,
+    start_duckdb,
+)
 
+# isort: split
+# iceberg_readers has put this package on the path.
 import pyarrow.parquet
 
 CASES = []

@@ -17,7 +17,8 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
+
+import polling
 
 TOOLS = pathlib.Path(__file__).resolve().parent.parent.parent / ".venv/tools"
 DIST = pathlib.Path(sys.argv[1]).parent
@@ -35,16 +36,7 @@ def open_store(name="shop"):
 
 def eventually(condition, seconds=90):
     """Returns the first true result of `condition`. Its SQL errors and assertions count as false."""
-    deadline = time.monotonic() + seconds
-    while True:
-        try:
-            result = condition()
-            assert result, "the condition stays false"
-            return result
-        except (SqlError, AssertionError):
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(0.5)
+    return polling.eventually(condition, seconds, 0.5, (SqlError, AssertionError))
 
 
 def catalog_at(port):

@@ -1,6 +1,10 @@
 """Each option of DuckLake's ATTACH gives a correct mirror, or is refused."""
 
-from lake_catalog import *
+import os
+import sys
+import tempfile
+
+from lake_catalog import TOOLS, DuckDB, Postgres, SqlError, open_store
 
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake'{})"
 

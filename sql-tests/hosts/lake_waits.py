@@ -1,12 +1,17 @@
 """A catalog that is silent, slow or locked; takeovers; and passwords in messages."""
 
+import contextlib
 import http.client
 import itertools
+import os
 import random
 import signal
+import subprocess
+import sys
+import threading
 import unittest.mock
 
-from lake_catalog import *
+from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_store
 
 os.environ.setdefault("MANIAC_CATALOG_TIMEOUT", "3")
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := '1 day')"
@@ -215,10 +220,13 @@ def take_over(shop, is_due, work="maintain", expire=False):
     return True
 
 
-def on_new_host(catalog, numbers=itertools.count()):
+HOST_NUMBERS = itertools.count()
+
+
+def on_new_host(catalog):
     """Starts DuckDB under another host name."""
     start = subprocess.Popen
-    prefix = ["unshare", "-ru", "sh", "-c", f'hostname host{next(numbers)} && exec "$@"', "sh"]
+    prefix = ["unshare", "-ru", "sh", "-c", f'hostname host{next(HOST_NUMBERS)} && exec "$@"', "sh"]
     with unittest.mock.patch("subprocess.Popen", lambda command, **options: start(prefix + command, **options)):
         return DuckDB(catalog)
 

@@ -1,6 +1,10 @@
 """Merges by column, renumbering, dry runs, fast-forwards, reverts and resets."""
 
-from branching import *
+import contextlib
+import random
+
+from branching import SCALE, SEED, assert_mirrored, assert_same, assert_sound, call, dump, numbers, open_store, rows
+from following import duckdb, fails, maniac, maniac_json, run_case, value
 
 SHOP = """
 CREATE TABLE orders(id INTEGER PRIMARY KEY AUTOINCREMENT, note TEXT, parent INTEGER REFERENCES orders);

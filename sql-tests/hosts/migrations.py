@@ -1,10 +1,19 @@
 """An online migration gives what its script gives on a plain copy of the source at the cutover."""
 
+import contextlib
 import itertools
+import os
+import pathlib
+import random
+import signal
 import socket
+import sqlite3
+import subprocess
+import sys
 import threading
 
-from branching import *
+from branching import SCALE, SEED, assert_mirrored, assert_same, assert_sound, call, dump, numbers, open_store, rows
+from following import MANIAC, ROOT, Service, duckdb, fails, maniac, run_case, value
 
 SETUP = f"""
 CREATE TABLE users(id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, price, score INTEGER);

@@ -1,9 +1,34 @@
 """Metrics and health equal the state that they describe, and clients cannot harm the server."""
 
 import base64
+import contextlib
+import json
+import os
+import pathlib
 import random
+import re
+import socket
+import subprocess
+import time
+import urllib.parse
 
-from monitored import *
+from following import DIST, MANIAC, ROOT, Service, create, duckdb, maniac, maniac_json, run_case, value
+from monitored import (
+    BEARER,
+    LAKE,
+    TOKEN,
+    background,
+    dashboard,
+    free_port,
+    is_listening,
+    request,
+    scrape,
+    served_cluster,
+    serving,
+    shop,
+    token_file,
+)
+from polling import eventually
 
 CONFIG = ROOT / "shared/monitor/config"
 

@@ -6,7 +6,8 @@ import shutil
 import sqlite3
 import subprocess
 import sys
-import time
+
+from polling import eventually
 
 loader = sqlite3.connect(":memory:")
 loader.enable_load_extension(True)
@@ -33,13 +34,6 @@ def values(name="shop.maniac"):
 def open_files():
     links = [pathlib.Path(os.path.realpath(link)) for link in pathlib.Path("/proc/self/fd").iterdir()]
     return [link for link in links if link.is_relative_to(os.getcwd())]
-
-
-def eventually(condition):
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline, "the condition never became true"
-        time.sleep(0.05)
 
 
 def insert():

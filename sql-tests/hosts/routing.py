@@ -16,6 +16,8 @@ import sys
 import threading
 import time
 
+from polling import eventually
+
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "clients/python"))
 import duckdb
 import sqlite_maniac
@@ -60,14 +62,6 @@ def check(db, sql, expected="mirror: ", parameters=()):
     assert expected in (outcome := run(db, HINT + sql, parameters)), (sql, outcome)
 
 
-def until(condition):
-    deadline = time.monotonic() + 120
-    while not (outcome := condition()):
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-    return outcome
-
-
 def error_of(call):
     try:
         call()
@@ -93,13 +87,13 @@ def decisions():
         *[(engine, ranged.format(key), 5, end) for key in ("id", "n") for engine, end in (("store", 50), ("mirror", ROWS))],
     ]:
         # On a busy machine, the mirror may confirm too late, and a rule then overrides the costs.
-        decision = until(lambda: (found := route(db, sql, *parameters))["stage"] == "cost" and found)
+        decision = eventually(lambda: (found := route(db, sql, *parameters))["stage"] == "cost" and found)
         assert decision["route"] == expected, (sql, decision)
     assert run(db, "SELECT * FROM t WHERE id = ?", [7]) == "bypassed"
     assert run(db, "SELECT * FROM t") == "bypassed"
     assert run(db, "/*+ store */" + REPORT) == "bypassed"
     assert run(db, ranged.format("id"), [5, 50]).startswith("store")
-    until(lambda: run(connect(), REPORT) == "mirror: the mirror has the lower estimated cost")
+    eventually(lambda: run(connect(), REPORT) == "mirror: the mirror has the lower estimated cost")
 
 
 def results():
@@ -174,7 +168,7 @@ def changes():
     check(db, rows, "the column s mixes types")
     check(db, f"SELECT sum(k) FROM ({rows})")
     plain.execute("UPDATE t SET s = 'A' WHERE id = 1")
-    until(lambda: run(db, HINT + rows).startswith("mirror"))
+    eventually(lambda: run(db, HINT + rows).startswith("mirror"))
     mirror.execute("CALL maniac_resync('shop')").fetchall()
     check(db, rows)
     mirror.execute("SET GLOBAL default_collation = 'nocase'")
@@ -197,7 +191,7 @@ def outages():
     finally:
         server.kill()
     db = connect()
-    until(lambda: run(db, HINT + REPORT).startswith("mirror"))
+    eventually(lambda: run(db, HINT + REPORT).startswith("mirror"))
     standby.execute("CALL maniac_pause('shop')").fetchall()
     db.execute("DELETE FROM t WHERE id = 1")
     check(db, REPORT, "the mirror is behind")
@@ -221,7 +215,7 @@ def forks():
         os.kill(child, signal.SIGKILL)
 
 
-def invalid_requests():
+def invalid_requests(other_user=None):
     db = connect(True)
     own = os.popen(f"readlink /proc/{os.getpid()}/fd/*").read()
     sockets = [line.split() for line in open("/proc/net/unix") if "@maniac-route" in line]
@@ -236,12 +230,16 @@ def invalid_requests():
     # This is a request for "SELECT 1", as docs/format.md describes it.
     valid = b"\x11\0\0\0\x08SELECT 1" + bytes(8)
     assert reply(valid) and not reply(b"\xff" * 4) and not reply(b"\1\0\0\0\x09")
-    if os.geteuid() == 0:
+    if other_user:
         if not (child := os.fork()):
-            os.setuid(65534)
+            os.setuid(other_user)
             os._exit(bool(reply(valid)))
         assert os.waitpid(child, 0)[1] == 0
     check(db, REPORT)
+
+
+def other_users():
+    invalid_requests(other_user=65534)
 
 
 def is_query_running():
@@ -252,12 +250,12 @@ def is_query_running():
 def interrupts():
     db = connect(True)
     check(db, REPORT)
-    until(lambda: not is_query_running())
-    threading.Thread(target=lambda: (until(is_query_running), db.interrupt())).start()
+    eventually(lambda: not is_query_running())
+    threading.Thread(target=lambda: (eventually(is_query_running), db.interrupt())).start()
     for handler in None, is_query_running:
         db.set_progress_handler(handler, 100_000)
         assert error_of(lambda: db.execute(HINT + "SELECT sum(a.k * b.k * c.k) FROM t a, t b, t c"))[1] == "interrupted"
-        until(lambda: not is_query_running())
+        eventually(lambda: not is_query_running())
     db.set_progress_handler(None, 0)
     check(db, REPORT)
 
@@ -311,7 +309,7 @@ def django_reports():
         assert list(report.all()) == list(report.using("plain"))
         return last(connection.connection)[1].startswith("mirror")
 
-    until(is_routed)
+    eventually(is_routed)
 
 
 def idle_mirrors():
@@ -320,7 +318,7 @@ def idle_mirrors():
     time.sleep(0.5)
     check(db, REPORT)
     db.close()
-    until(lambda: route(connect(), REPORT)["tier"] is None)
+    eventually(lambda: route(connect(), REPORT)["tier"] is None)
 
 
 def encryption():

@@ -8,6 +8,8 @@ import sqlite3
 import sys
 import time
 
+from polling import eventually
+
 loader = sqlite3.connect(":memory:")
 loader.enable_load_extension(True)
 loader.load_extension(sys.argv[1])
@@ -33,13 +35,6 @@ def compressed(directory):
     """Returns the log files or objects under a directory whose header has the compression flag."""
     headers = {file: file.read_bytes()[:64] for file in pathlib.Path(directory).rglob("*") if file.is_file()}
     return [file for file, header in headers.items() if header[:4] == b"WALS" and header[40] & 2]
-
-
-def eventually(condition):
-    deadline = time.monotonic() + 120
-    while not condition():
-        assert time.monotonic() < deadline, "the condition never became true"
-        time.sleep(0.05)
 
 
 def work(db, rounds, states):

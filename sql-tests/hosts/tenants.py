@@ -13,7 +13,8 @@ import sys
 import threading
 import urllib.parse
 
-from following import DIST, ROOT, connect, eventually, run_case
+from following import DIST, ROOT, connect, run_case
+from polling import eventually
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 LAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake"

@@ -3,8 +3,21 @@
 import extension  # noqa: F401
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
-from sqlalchemy import JSON, CheckConstraint, Column, DateTime, ForeignKey, String, create_engine, event, func, insert
-from sqlalchemy import inspect, select, text
+from sqlalchemy import (
+    JSON,
+    CheckConstraint,
+    Column,
+    DateTime,
+    ForeignKey,
+    String,
+    create_engine,
+    event,
+    func,
+    insert,
+    inspect,
+    select,
+    text,
+)
 from sqlalchemy.exc import IntegrityError, OperationalError
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship, selectinload
 

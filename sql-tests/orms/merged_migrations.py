@@ -34,7 +34,8 @@ def django():
 
     settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3"}})
     setup()
-    from django.db import connection, migrations as m, models
+    from django.db import connection, models
+    from django.db import migrations as m
     from django.db.migrations.state import ProjectState
 
     def text(length=50, **options):

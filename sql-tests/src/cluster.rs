@@ -102,8 +102,7 @@ impl Node {
 
     /// Sends the process a signal, such as `STOP`.
     pub fn signal(&self, name: &str) {
-        let process = self.session.process_id().unwrap().to_string();
-        assert!(Command::new("kill").args(["-s", name, &process]).status().unwrap().success());
+        assert!(crate::process::signal(name, self.session.process_id().unwrap()));
     }
 
     pub fn leads(&mut self) -> bool {

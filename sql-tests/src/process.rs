@@ -233,3 +233,9 @@ fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
+
+/// Sends a signal, such as `STOP`, and returns false if the process has ended.
+pub fn signal(name: &str, process: u32) -> bool {
+    let mut kill = Command::new("sh");
+    kill.args(["-c", &format!("kill -s {name} {process}")]).output().expect("sh starts").status.success()
+}

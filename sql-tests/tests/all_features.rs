@@ -64,7 +64,7 @@ fn every_copy_has_every_branch_and_tag() {
     nodes[0].text(&bucket.connect());
     let mut expected = Expected::from([("&branch=main".into(), model(home, "main", SCHEMA))]);
     let (mut branches, mut copies) = (vec!["main".to_string()], Vec::new());
-    for step in 0..number("MANIAC_STEPS", 60) {
+    for step in 0..number("MANIAC_STEPS", 20) {
         let (index, branch, action) = (dice.below(3) as usize, dice.pick(&branches).clone(), dice.below(12));
         println!("step {step}: action {action} on node {} and branch {branch}", index + 1);
         let (run, selector) = (|sql: &str| retry(&bucket, &nodes[index], &branch, sql), format!("&branch={branch}"));

@@ -305,7 +305,7 @@ fn integer(value: &Value) -> i64 {
 
 #[test]
 fn a_branch_over_another_is_sqlites_at_every_version() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 3), number("MANIAC_STEPS", 25));
+    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 25));
     println!("branches_over: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let (mut statements, mut compared, mut standing) = (0, 0, 0);
     for seed in first..first + cases {

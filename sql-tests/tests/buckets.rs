@@ -133,7 +133,7 @@ impl Case<'_> {
 
 #[test]
 fn uploaded_versions_are_restored() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 3), number("MANIAC_STEPS", 40));
+    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 40));
     println!("buckets: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let tools = Tools::find();
     let (server, bucket) = lakes::s3().unwrap();

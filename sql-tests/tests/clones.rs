@@ -30,3 +30,8 @@ fn an_origin_can_be_in_s3() {
         run_cases_with("clones.py", &[case], &[("HOME", bucket.home().as_os_str()), ("MANIAC_ORIGIN", url.as_ref())]);
     }
 }
+
+#[test]
+fn random_devices_converge_with_wrong_clocks() {
+    run_cases_with("clones.py", &["simulation"], &[("MANIAC_WRONG_CLOCKS", "1".as_ref())]);
+}

@@ -141,22 +141,13 @@ fn a_large_transaction_commits_from_any_node() {
 }
 
 #[test]
-fn a_node_continues_when_its_disk_has_room_again() {
-    let mounts = |option: &str| {
-        let mut command = Command::new("unshare");
-        command.args([option, "mount", "-t", "tmpfs", "tmpfs", "/mnt"]).stderr(Stdio::null());
-        command.status().is_ok_and(|status| status.success())
-    };
-    let Some(option) = ["-m", "-rm"].into_iter().find(|option| mounts(option)) else {
-        eprintln!("skipped: this user can't mount a small disk");
-        return;
-    };
+fn a_node_continues_when_its_disk_has_room_again_in_a_namespace() {
     let directory = tempfile::tempdir().unwrap();
     let (directory, tools) = (directory.path(), Tools::find());
     std::fs::create_dir(directory.join("small")).unwrap();
     let program = directory.join("sqlite3-on-a-small-disk");
     let script = format!(
-        "#!/bin/sh\nexec unshare {option} sh -c \
+        "#!/bin/sh\nexec unshare -rm sh -c \
          'mount -t tmpfs -o size=24m tmpfs small && cd small && exec \"$@\"' sh '{}' \"$@\"\n",
         tools.sqlite3.display()
     );

@@ -193,8 +193,11 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
         let mut guest = Node::new(&Tools::find(), directory.path(), nodes[0].id);
         let (alone, others) = nodes.split_first_mut().unwrap();
         others.iter().for_each(|node| node.signal("STOP"));
-        // By then it knows that it is alone.
-        sleep(Duration::from_secs(3));
+        let mut pause = maniac_sql_tests::cluster::pauses("the node to notice that it is alone");
+        while alone.session.run("PRAGMA busy_timeout = 500; BEGIN IMMEDIATE").is_ok() {
+            alone.text("ROLLBACK");
+            pause();
+        }
         for node in [&mut *alone, &mut guest] {
             node.refuses("PRAGMA busy_timeout = 500; INSERT INTO t VALUES (1, 1)", "locked");
             assert!(node.last_error().contains("no leader with a majority answers"), "{}", node.last_error());

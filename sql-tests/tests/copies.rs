@@ -28,6 +28,6 @@ fn no_copy_is_more_readable_than_its_source() {
 }
 
 #[test]
-fn owners_and_groups_keep_their_access() {
+fn owners_and_groups_keep_their_access_as_root() {
     run_cases("copies.py", &["root_keeps_the_owner", "root_gives_nothing_else_away", "other_users"]);
 }

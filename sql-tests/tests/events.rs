@@ -24,7 +24,7 @@ fn nats_has_each_event_once() {
 
 #[test]
 fn random_histories_are_rebuilt() {
-    run_cases("events.py", &["random_positions", "random_file", "random_nats"]);
+    run_cases("events.py", &["random_positions", "random_file"]);
 }
 
 #[test]
@@ -36,4 +36,9 @@ fn kafka_resumes_after_kills() {
 #[ignore = "librdkafka's mock does not fence producers; make torture runs this with another cluster"]
 fn kafka_fences_an_earlier_publisher() {
     run_cases("events.py", &["kafka_rivals"]);
+}
+
+#[test]
+fn random_histories_are_rebuilt_from_nats() {
+    run_cases("events.py", &["random_nats"]);
 }

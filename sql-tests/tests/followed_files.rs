@@ -38,7 +38,6 @@ fn a_gap_is_one_marked_version() {
             "overlapping_writers",
             "a_recovery_that_takes_commits_back",
             "a_standby_takes_over",
-            "a_reset_index_without_events",
         ],
     );
 }
@@ -86,7 +85,7 @@ fn a_stale_store_is_unhealthy() {
 
 #[test]
 fn a_file_has_several_paths() {
-    run_cases("followed_files.py", &["a_write_without_an_event", "another_mount_point", "a_replaced_directory"]);
+    run_cases("followed_files.py", &["a_write_without_an_event", "a_replaced_directory"]);
 }
 
 #[test]
@@ -105,7 +104,7 @@ fn random_twins_switch_modes() {
 }
 
 #[test]
-fn random_twins_have_no_file_events() {
+fn random_twins_have_no_file_events_in_a_namespace() {
     run_cases("followed_twins.py", &["without_events"]);
 }
 
@@ -147,4 +146,9 @@ fn fossil_is_mirrored() {
 #[test]
 fn pocketbase_is_mirrored() {
     run_cases("followed_programs.py", &["pocketbase"]);
+}
+
+#[test]
+fn other_mounts_and_missing_events_lose_nothing_in_a_namespace() {
+    run_cases("followed_files.py", &["another_mount_point", "a_reset_index_without_events"]);
 }

@@ -4,12 +4,12 @@
 use maniac_sql_tests::python::run_cases;
 
 #[test]
-fn the_application_gets_the_last_free_space() {
+fn the_application_gets_the_last_free_space_in_a_namespace() {
     run_cases("follower_health.py", &["a_first_copy_that_does_not_fit", "an_outage_pauses_the_follower"]);
 }
 
 #[test]
-fn history_makes_way() {
+fn history_makes_way_in_a_namespace() {
     run_cases(
         "follower_health.py",
         &["history_at_the_limit_is_pruned", "a_rewrite_that_barely_fits", "a_store_records_uploads_on_a_full_disk"],

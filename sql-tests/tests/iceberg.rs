@@ -49,5 +49,10 @@ fn maintenance_keeps_published_files_with_other_catalogs() {
 
 #[test]
 fn random_histories_equal_sqlite() {
-    run_cases(LIFECYCLE, &["random_history", "random_tiered_history"]);
+    run_cases(LIFECYCLE, &["random_history"]);
+}
+
+#[test]
+fn random_tiered_histories_equal_sqlite() {
+    run_cases(LIFECYCLE, &["random_tiered_history"]);
 }

@@ -27,7 +27,7 @@ fn interrupt(home: &Path, store: &str, sql: &str) {
     for timeout in [50, 600] {
         std::thread::sleep(Duration::from_millis(300));
         assert!(shell.try_wait().unwrap().is_none(), "{sql} has ended by itself");
-        Command::new("kill").args(["-INT", &shell.id().to_string()]).status().unwrap();
+        maniac_sql_tests::process::signal("INT", shell.id());
         for _ in 0..timeout {
             if let Some(status) = shell.try_wait().unwrap() {
                 assert!(status.code().is_some(), "{sql}: the signal has killed the shell");

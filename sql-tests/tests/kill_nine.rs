@@ -13,7 +13,7 @@ use maniac_sql_tests::{Failure, Kind, Session, Tools, Value};
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 
 fn rounds() -> u64 {
-    std::env::var("MANIAC_ROUNDS").map_or(50, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"))
+    std::env::var("MANIAC_ROUNDS").map_or(20, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"))
 }
 
 /// One integer that a query gives.

@@ -23,11 +23,11 @@ fn messages_have_no_password() {
 }
 
 #[test]
-fn a_frozen_batch_is_fenced() {
+fn a_frozen_batch_is_fenced_in_a_namespace() {
     run_cases("lake_waits.py", &["frozen_in_commit", "frozen_beyond_retention"]);
 }
 
 #[test]
-fn random_freezes_of_maintenance_are_fenced() {
+fn random_freezes_of_maintenance_are_fenced_in_a_namespace() {
     run_cases("lake_waits.py", &["frozen_in_maintenance"]);
 }

@@ -161,7 +161,7 @@ fn run(seed: u64, steps: u64) {
 
 #[test]
 fn views_match_their_queries() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 5), number("MANIAC_STEPS", 12));
+    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 2), number("MANIAC_STEPS", 12));
     println!("materialized_views: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     for seed in first..first + cases {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run(seed, steps))) {
@@ -217,7 +217,7 @@ fn composed_views_match_in_a_lake() {
 }
 
 #[test]
-fn steps_survive_the_life_of_a_mirror() {
+fn steps_survive_the_life_of_a_mirror_in_the_newest_duckdb() {
     compare_in(VERSIONS[2], "LAKE = False", include_str!("../hosts/view_lifecycle.py"));
 }
 

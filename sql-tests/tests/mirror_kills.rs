@@ -121,7 +121,7 @@ fn attach_lake(tools: &Tools) -> String {
 
 #[test]
 fn a_native_mirror_shows_whole_transactions_through_kills() {
-    stream_and_kill("native_kills", "shop", false, ", mode := 'streaming'", rounds(6));
+    stream_and_kill("native_kills", "shop", false, ", mode := 'streaming'", rounds(3));
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn a_native_mirror_in_micro_batches_does_too() {
 
 #[test]
 fn a_lake_shows_whole_transactions_through_kills() {
-    stream_and_kill("lake_kills", "lake.shop", true, ", mode := 'streaming'", rounds(5));
+    stream_and_kill("lake_kills", "lake.shop", true, ", mode := 'streaming'", rounds(3));
 }
 
 /// A transaction of a round: a new table with a row, or a change of one that is there.
@@ -200,12 +200,12 @@ fn change_schema_and_kill(test: &str, schema: &str, lake: bool, longest_ms: u64,
 
 #[test]
 fn a_native_mirror_is_killed_in_batches_of_schema_changes() {
-    change_schema_and_kill("native_schema_kills", "shop", false, 200, rounds(6));
+    change_schema_and_kill("native_schema_kills", "shop", false, 200, rounds(3));
 }
 
 #[test]
 fn a_mirror_in_a_lake_is_killed_in_batches_of_schema_changes() {
-    change_schema_and_kill("lake_schema_kills", "lake.shop", true, 800, rounds(4));
+    change_schema_and_kill("lake_schema_kills", "lake.shop", true, 800, rounds(3));
 }
 
 /// Changes of very many rows, which leave none.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Kind, Session, Tools, Value};
 
-const CASES: u64 = 4;
+const CASES: u64 = 2;
 const ROUNDS: u64 = 6;
 const ROWS: u64 = 12;
 

@@ -1,6 +1,6 @@
 //! Metrics, health and the dashboard. The cases are in `hosts/monitoring.py` and `dashboard.py`.
 
-use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases};
+use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases, run_cases_with};
 
 #[test]
 fn metrics_and_health_follow_the_mirrors() {
@@ -19,7 +19,8 @@ fn health_fails_without_a_quorum() {
 
 #[test]
 fn prometheus_scrapes_both_servers() {
-    run_cases("monitoring.py", &["real_prometheus"]);
+    let cases = ["real_prometheus", "mirror_metrics", "mirror_health", "service_health", "cluster_health"];
+    run_cases_with("monitoring.py", &cases, &[("MANIAC_PROMTOOL", "1".as_ref())]);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::SystemTime;
 
 use maniac_sql_tests::{Kind, Session, Tools};
@@ -184,4 +185,43 @@ fn restore_and_continue(fixture: &str) {
     text(&mut writer, &format!("SELECT maniac_restore('{url}', 'd.maniac')"));
     session.open("file:d.maniac?vfs=maniac").unwrap();
     assert_eq!(text(&mut session, "SELECT * FROM shop"), "1 lamp 1.0");
+}
+
+/// `fixtures/write.sh` shows how the archive was written.
+#[test]
+fn a_store_a_bucket_and_mirrors_of_79f61ba7_open_and_continue() {
+    const ORDERS: &str = "SELECT id, cents FROM orders";
+    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let directory = directory.path();
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/79f61ba7.tar.gz");
+    assert!(Command::new("tar").args(["-xzf", archive]).current_dir(directory).status().unwrap().success());
+    let url = format!("file://{}/bucket", directory.display());
+    let open = |store: &str, parameters: &str| {
+        let mut session = Session::new(Kind::Sqlite, &tools, directory);
+        session.open(&format!("file:{store}?vfs=maniac{parameters}")).unwrap();
+        session
+    };
+
+    let mut main = open("shop.maniac", "");
+    text(&mut main, &format!("SELECT maniac_restore('{url}', 'restored.maniac')"));
+    for store in ["shop.maniac", "restored.maniac"] {
+        assert_eq!(text(&mut open(store, ""), ORDERS), "1 1250, 2 4200, 3 1300, 4 1600");
+        assert_eq!(text(&mut open(store, "&at=opening"), ORDERS), "1 1250, 2 4100");
+        assert_eq!(text(&mut open(store, "&branch=dev"), ORDERS), "2 4100");
+        assert_eq!(text(&mut open(store, ""), "SELECT * FROM maniac_fsck"), "");
+    }
+    text(&mut main, &format!("SELECT maniac_remote('{url}'); SELECT maniac_merge('dev'); SELECT maniac_wait_remote()"));
+    assert_eq!(text(&mut open(&url, "&mode=ro"), ORDERS), "2 4200, 3 1300, 4 1600");
+
+    for (parameter, file) in [("database", "native.duckdb"), ("lake", "ducklake:lake.ducklake")] {
+        let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
+        let mut run = |sql: &str| text(&mut duckdb, sql);
+        run(&format!("LOAD '{}'; ATTACH '{file}' AS old", tools.ducklake.display()));
+        run(&format!("CALL maniac_attach('shop.maniac', {parameter} := 'old'); CALL maniac_wait('shop')"));
+        assert_eq!(run("SELECT id, euros FROM old.shop.orders ORDER BY id"), "2 42, 3 13, 4 16", "{file}");
+        assert_eq!(run("SELECT item, cents::INT FROM old.shop.sales ORDER BY item"), "chair 4200, lamp 1300, rug 1600");
+        // A new initial load would not have the earlier price.
+        assert_eq!(run("SELECT cents FROM old.shop.past WHERE id = 2 ORDER BY from_version"), "4100, 4200");
+        assert_eq!(run("SELECT errors FROM maniac_status()"), "0", "{file}");
+    }
 }

@@ -13,15 +13,11 @@ fn run(duckdb: &str, program: &str, cases: &[&str]) {
 
 #[test]
 fn large_queries_run_in_the_mirror_with_sqlites_result() {
-    run(
-        WITH_DUCKLAKE,
-        "routing.py",
-        &["decisions", "results", "connection_state", "command", "django_reports", "encryption"],
-    );
+    run(WITH_DUCKLAKE, "routing.py", &["decisions", "results", "connection_state", "command", "encryption"]);
 }
 
 #[test]
-fn queries_see_the_version_of_their_connection() {
+fn queries_see_their_version_in_the_newest_duckdb() {
     run(VERSIONS[2], "routing.py", &["snapshots", "changes", "concurrent_writers"]);
 }
 
@@ -43,4 +39,14 @@ fn random_queries_agree_in_the_newest_hosts() {
 #[test]
 fn random_queries_agree_in_lakes() {
     run(WITH_DUCKLAKE, "routed_queries.py", &["apsw,lake", "apsw,tiered"]);
+}
+
+#[test]
+fn django_reports_are_routed() {
+    run(WITH_DUCKLAKE, "routing.py", &["django_reports"]);
+}
+
+#[test]
+fn other_users_get_no_answer_as_root() {
+    run(WITH_DUCKLAKE, "routing.py", &["other_users"]);
 }

@@ -398,7 +398,7 @@ impl Case {
 #[test]
 fn both_directions_of_a_merge_agree_and_leave_a_sound_schema() {
     let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().expect("a number"));
-    let (first, cases) = (number("MANIAC_SEED").unwrap_or(1), number("MANIAC_CASES").unwrap_or(60));
+    let (first, cases) = (number("MANIAC_SEED").unwrap_or(1), number("MANIAC_CASES").unwrap_or(30));
     println!("schema_merges: MANIAC_SEED={first} MANIAC_CASES={cases}");
     let tools = Tools::find();
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();

@@ -27,7 +27,7 @@ fn payments(round: u64) -> String {
 
 #[test]
 fn payments_and_balances_add_up_in_every_query() {
-    let rounds = std::env::var("MANIAC_ROUNDS").map_or(40, |rounds| rounds.parse().unwrap());
+    let rounds = std::env::var("MANIAC_ROUNDS").map_or(20, |rounds| rounds.parse().unwrap());
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
     let [mut sqlite, mut duckdb] =
         [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));

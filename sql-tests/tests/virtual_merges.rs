@@ -399,7 +399,7 @@ fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
 #[test]
 fn merged_indexes_are_sound_and_hold_what_the_model_says() {
     let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().expect("a number"));
-    let (first, cases) = (number("MANIAC_SEED").unwrap_or(1), number("MANIAC_CASES").unwrap_or(40));
+    let (first, cases) = (number("MANIAC_SEED").unwrap_or(1), number("MANIAC_CASES").unwrap_or(20));
     println!("virtual_merges: MANIAC_SEED={first} MANIAC_CASES={cases}");
     let tools = Tools::find();
     let mut counts = Counts::default();

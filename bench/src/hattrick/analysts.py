@@ -1,6 +1,9 @@
 """Clients that ask, as threads of one process, in SQLite or DuckDB. Each line of standard input is a command; what it prints
 ends with the line "done"."""
-import itertools, sys, threading, time
+import itertools
+import sys
+import threading
+import time
 
 engine, file = sys.argv[1:]
 if engine == 'sqlite':

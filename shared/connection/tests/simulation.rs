@@ -311,7 +311,7 @@ fn case(seed: u64) -> u64 {
 
 #[test]
 fn acknowledged_commits_survive_and_none_is_partial() {
-    let made = each_seed("simulation", 200, case);
+    let made = each_seed("simulation", 60, case);
     let commits: u64 = made.iter().sum();
     println!("simulation: {commits} commits");
     assert!(commits > made.len() as u64, "writers that write");

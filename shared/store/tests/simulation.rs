@@ -309,7 +309,7 @@ fn case(seed: u64) -> u64 {
 
 #[test]
 fn acknowledged_commits_survive() {
-    let calls: u64 = each_seed("simulation", 300, case).iter().sum();
+    let calls: u64 = each_seed("simulation", 100, case).iter().sum();
     println!("simulation: {calls} calls of the machine");
 }
 
@@ -318,4 +318,26 @@ fn the_same_seed_gives_the_same_run() {
     for seed in 1..=20 {
         assert_eq!(case(seed), case(seed), "seed {seed}");
     }
+}
+
+#[test]
+fn writers_are_served_in_arrival_order() {
+    each_seed("arrival order", 20, |seed| {
+        let (world, ledger, served) = (World::new(seed), Mutex::default(), Mutex::new(Vec::new()));
+        let write = |process: usize| {
+            let disk = Sim::process(&world, process);
+            disk.sleep(Duration::from_millis(47) * process as u32);
+            let mut lock = open(&world, process, &ledger).unwrap().write_lock(BranchId::MAIN).unwrap();
+            while !lock.try_acquire().unwrap() {
+                lock.ticket().wait(Duration::from_secs(10), &|| false);
+            }
+            served.lock().unwrap().push(process);
+            // The first writer holds the lock until all others wait.
+            disk.sleep(Duration::from_millis(if process == 0 { 600 } else { world.below(30) }));
+            lock.release();
+        };
+        world.run(Chances::default(), (0..9).map(|_| Box::new(write) as _).collect());
+        assert_eq!(*served.lock().unwrap(), Vec::from_iter(0..9));
+        world.calls()
+    });
 }

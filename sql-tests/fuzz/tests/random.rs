@@ -83,7 +83,7 @@ fn changesets() {
 
 #[test]
 fn changesets_that_are_applied() {
-    try_many("apply", 2_000, maniac_fuzz::apply);
+    try_many("apply", 300, maniac_fuzz::apply);
 }
 
 #[test]

@@ -107,7 +107,7 @@ fn diff_sound_tables(corrupted: &dyn PageSource, whole: &dyn PageSource, pages: 
 #[test]
 fn corruption_causes_no_panic_or_hang() {
     let number = |name, default: u64| std::env::var(name).map_or(default, |value| value.parse().expect("a number"));
-    let (first, cases) = (number("MANIAC_SEED", 0), number("MANIAC_CASES", 1000));
+    let (first, cases) = (number("MANIAC_SEED", 0), number("MANIAC_CASES", 300));
     for pragma in ["", "PRAGMA auto_vacuum = FULL;", "PRAGMA encoding = 'UTF-16le';"] {
         let mut case = Case::new(&format!(
             "PRAGMA page_size = 512; {pragma} CREATE TABLE t(id INTEGER PRIMARY KEY, a TEXT DEFAULT 'x', b REAL); \

@@ -67,7 +67,7 @@ def answer(host, line):
             rows = []
         else:
             rows = host.run(line)
-    except Exception as error:  # noqa: BLE001: whatever it is, the test reads it
+    except Exception as error:
         return f"error {host.code(error)} {error}\n"
     lines = ["\t".join("NULL" if value is None else str(value) for value in row) for row in rows]
     return "".join(f"{line}\n" for line in [f"rows {len(lines)}", *lines])

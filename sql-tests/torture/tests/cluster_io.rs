@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use maniac_sql_tests::cluster::{Node, PAUSE, STEADY, certificates, unite};
+use maniac_sql_tests::cluster::{Node, STEADY, certificates, pauses, unite};
 use maniac_sql_tests::{Expect, Kind, Session, Tools};
 use maniac_torture::engine::scratch;
 use maniac_torture::faults::{DATA, Faults, SYNCS};
@@ -56,10 +56,8 @@ fn a_commit_is_one_write_and_one_fsync_on_each_node() {
 }
 
 /// A cluster with an empty table, each node on a machine of its own.
-fn far_apart(count: usize, directory: &Path) -> Option<(Vec<Node>, Network)> {
-    let network = Network::new(count);
-    let network =
-        network.inspect_err(|reason| println!("skipped, since there are no network namespaces: {reason}")).ok()?;
+fn far_apart(count: usize, directory: &Path) -> (Vec<Node>, Network) {
+    let network = Network::new(count).expect("network namespaces");
     let tools = Tools::find();
     certificates(directory);
     let node = |n: usize| {
@@ -71,36 +69,36 @@ fn far_apart(count: usize, directory: &Path) -> Option<(Vec<Node>, Network)> {
     let mut nodes: Vec<Node> = (1..=count).map(node).collect();
     nodes[0].text("CREATE TABLE t(k INTEGER PRIMARY KEY, x)");
     unite(&mut nodes, &format!(r#"{STEADY}, "tls_cert": "by-ca.pem", "tls_key": "by-ca.key", "tls_ca": "ca.pem""#));
-    Some((nodes, network))
+    (nodes, network)
 }
 
 /// A node that is frozen answers nothing, while its machine takes what comes.
 #[test]
-fn a_batch_goes_to_another_machine_before_the_last_is_answered() {
-    const BYTES: u64 = 10_000;
+fn a_batch_goes_to_another_machine_before_the_last_is_answered_in_a_network() {
+    const BYTES: u64 = 30_000;
     let directory = scratch();
-    let Some((mut nodes, network)) = far_apart(3, directory.path()) else { return };
-    // Word of what is committed, or a heartbeat, may replace a batch with entries.
-    let attempt = |round: u64| {
-        nodes[2].comes_to(&format!("SELECT count(*) = {} FROM t", 3 * round));
-        nodes[2].signal("STOP");
-        let received = [0; 3].map(|_| {
-            let before = network.received(3);
-            nodes[0].text(&format!("INSERT INTO t(x) VALUES (randomblob({BYTES}))"));
-            std::thread::sleep(PAUSE);
-            network.received(3) - before
-        });
-        nodes[2].signal("CONT");
-        println!("{received:?} bytes");
-        received.iter().filter(|bytes| **bytes > BYTES).count()
-    };
-    assert!((0..20).map(attempt).any(|batches| batches > 1));
+    let (mut nodes, network) = far_apart(3, directory.path());
+    // After this round trip, no earlier batch takes up the window.
+    nodes[2].comes_to("SELECT count(*) = 0 FROM t");
+    nodes[2].text("PRAGMA maniac_read = linearizable; SELECT count(*) FROM t");
+    nodes[2].signal("STOP");
+    let before = network.received(3);
+    let mut pause = pauses("a batch");
+    for (bytes, total) in [(BYTES, BYTES), (BYTES / 3, BYTES + BYTES / 3)] {
+        nodes[0].text(&format!("INSERT INTO t(x) VALUES (randomblob({bytes}))"));
+        while network.received(3) - before < total {
+            pause();
+        }
+    }
+    // Without a pipeline, the second entry would follow a timeout, and the first would be sent twice.
+    assert!(network.received(3) - before < 2 * BYTES);
+    nodes[2].signal("CONT");
 }
 
 #[test]
-fn entries_are_compressed_on_their_way_to_another_machine() {
+fn entries_are_compressed_on_their_way_to_another_machine_in_a_network() {
     let directory = scratch();
-    let Some((mut nodes, network)) = far_apart(2, directory.path()) else { return };
+    let (mut nodes, network) = far_apart(2, directory.path());
     let [random, regular] = ["randomblob(1000000)", "printf('%.1000000c', 'x')"].map(|value| {
         let before = network.received(2);
         nodes[0].text(&format!("INSERT INTO t(x) VALUES ({value})"));

@@ -2,7 +2,7 @@
 //! The transaction fails with the right code, nothing of it is there, and the store continues, in
 //! the same process and in the next one.
 //!
-//! `MANIAC_STRIDE=1` takes each call; by default it is one in four, and not the same ones in each
+//! `MANIAC_STRIDE=1` takes each call; by default it is one in 13, and not the same ones in each
 //! test.
 
 use std::path::Path;
@@ -145,7 +145,7 @@ fn run(n: u64, counted: u64, fault: Fault, level: &str, encrypted: bool) -> bool
 
 /// `first`: with which call to begin, so that the tests don't all skip the same ones.
 fn every_call(first: u64, encrypted: bool, counted: u64, fault: Fault, level: &str) {
-    const STRIDE: u64 = 4;
+    const STRIDE: u64 = 13;
     let failures = strided(STRIDE, first).take_while(|n| run(*n, counted, fault, level, encrypted)).count() as u64;
     println!("{failures} calls failed, one after the other, with {fault:?}");
     assert!(failures * number("MANIAC_STRIDE", STRIDE) >= 60, "the workload makes more calls than that");

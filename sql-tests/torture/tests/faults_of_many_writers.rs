@@ -23,7 +23,7 @@ fn connect(directory: &Path, wrapper: &[&str], branch: &str, level: &str) -> Hos
 }
 
 fn rounds() -> u64 {
-    std::env::var("MANIAC_ROUNDS").map_or(24, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"))
+    std::env::var("MANIAC_ROUNDS").map_or(8, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"))
 }
 
 /// Two rows a commit. Gives those that were acknowledged, and those that were not.

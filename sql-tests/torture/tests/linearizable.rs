@@ -4,7 +4,6 @@
 //! `MANIAC_SEED` chooses the faults, and `MANIAC_ROUNDS` their number. Network namespaces need
 //! root. Without them the test is skipped, unless rounds were requested.
 
-use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread::sleep;
@@ -180,18 +179,15 @@ impl History {
 
 /// Sends a signal to processes of a machine.
 fn signal(name: &str, processes: &[u32]) {
-    let ids = processes.iter().map(u32::to_string);
     // Some may have ended.
-    let _ = Command::new("kill").arg(format!("-{name}")).args(ids).output();
+    for process in processes {
+        maniac_sql_tests::process::signal(name, *process);
+    }
 }
 
 #[test]
-fn every_history_is_linearizable() {
-    let network = match Network::new(NODES) {
-        Ok(network) => network,
-        Err(reason) if std::env::var_os("MANIAC_ROUNDS").is_some() => panic!("no network namespaces: {reason}"),
-        Err(reason) => return println!("skipped, since there are no network namespaces: {reason}"),
-    };
+fn every_history_is_linearizable_in_a_network() {
+    let network = Network::new(NODES).expect("network namespaces");
     let rounds = std::env::var("MANIAC_ROUNDS").map_or(8, |rounds| rounds.parse().expect("a number"));
     let mut dice = Dice::new("linearizable", 1);
     let directory = scratch();

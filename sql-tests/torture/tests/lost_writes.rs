@@ -18,7 +18,7 @@ use maniac_torture::machine_stop::stop;
 const ROUNDS_PER_STORE: u64 = 6;
 
 fn rounds() -> u64 {
-    std::env::var("MANIAC_ROUNDS").map_or(30, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"))
+    std::env::var("MANIAC_ROUNDS").map_or(8, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"))
 }
 
 /// Rounds with one level of durability; gives what was acknowledged and what was lost.

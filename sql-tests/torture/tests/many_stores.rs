@@ -24,6 +24,20 @@ impl Used {
     }
 }
 
+/// Waits until the last few stores have been closed. They stay open for two seconds after their
+/// last connection, each with its own number of files.
+fn wait_for_idle_stores(directory: &std::path::Path) {
+    let directory = directory.canonicalize().unwrap();
+    let entries = |path| std::fs::read_dir(path).unwrap().flatten().map(|entry| entry.path());
+    let mut pause = maniac_sql_tests::cluster::pauses("idle stores to be closed");
+    while entries("/proc/self/fd").any(|link| link.read_link().is_ok_and(|file| file.starts_with(&directory)))
+        || entries("/proc/self/task")
+            .any(|task| std::fs::read(task.join("comm")).is_ok_and(|name| name.starts_with(b"maniac")))
+    {
+        pause();
+    }
+}
+
 /// Writes to a store, has it tended, reads it by a second connection, and closes it. One in three
 /// is encrypted.
 fn use_store(directory: &std::path::Path, n: usize) -> rusqlite::Result<()> {
@@ -60,6 +74,7 @@ fn nothing_is_left_of_stores_that_were_closed() {
         std::fs::remove_dir_all(directory.path().join(format!("s{n}.maniac"))).unwrap();
         // Whatever a process makes once is there by then.
         if n == stores / 3 || n == stores - 1 {
+            wait_for_idle_stores(directory.path());
             after.push(Used::now());
         }
     }

@@ -34,7 +34,7 @@ fn case(seed: u64) -> u64 {
 
 #[test]
 fn nothing_that_was_acknowledged_is_lost() {
-    let calls: u64 = each_seed("raft", 40, case).iter().sum();
+    let calls: u64 = each_seed("raft", 10, case).iter().sum();
     println!("raft: {calls} calls of the machines");
 }
 

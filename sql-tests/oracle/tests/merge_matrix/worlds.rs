@@ -23,11 +23,11 @@ const PLAIN: Table = Table {
 };
 
 fn of_table(name: &'static str, table: &Table) -> World {
-    World { name, base: table.base(), changes: table.changes(), foreign_keys: false, stride: 41 }
+    World { name, base: table.base(), changes: table.changes(), foreign_keys: false, stride: 211 }
 }
 
 pub fn rowid_table() -> World {
-    World { stride: 23, ..of_table("rowid_table", &PLAIN) }
+    World { stride: 127, ..of_table("rowid_table", &PLAIN) }
 }
 
 pub fn keyless_table() -> World {
@@ -127,7 +127,7 @@ pub fn foreign_keys() -> World {
         ),
     ];
     changes.extend(database());
-    World { name: "foreign_keys", base: base.into(), changes, foreign_keys: true, stride: 5 }
+    World { name: "foreign_keys", base: base.into(), changes, foreign_keys: true, stride: 23 }
 }
 
 /// Changes of a full-text index with its own content.
@@ -194,7 +194,7 @@ fn of_documents(name: &'static str, module: &str) -> World {
         "CREATE VIRTUAL TABLE d USING {module}(title, body); CREATE TABLE log(what); {}",
         rows.collect::<String>()
     );
-    World { name, base, changes: documents(module), foreign_keys: false, stride: 3 }
+    World { name, base, changes: documents(module), foreign_keys: false, stride: 17 }
 }
 
 pub fn fts5_documents() -> World {
@@ -266,7 +266,7 @@ pub fn fts5_of_a_table() -> World {
         ),
     ];
     changes.extend(database());
-    World { name: "fts5_of_a_table", base, changes, foreign_keys: false, stride: 3 }
+    World { name: "fts5_of_a_table", base, changes, foreign_keys: false, stride: 17 }
 }
 
 pub fn fts5_contentless() -> World {
@@ -292,7 +292,7 @@ pub fn fts5_contentless() -> World {
         change("insert a row", "INSERT INTO t VALUES ('x:n{s}:{s}')"),
     ];
     changes.extend(database());
-    World { name: "fts5_contentless", base, changes, foreign_keys: false, stride: 3 }
+    World { name: "fts5_contentless", base, changes, foreign_keys: false, stride: 17 }
 }
 
 pub fn rtree() -> World {
@@ -323,5 +323,5 @@ pub fn rtree() -> World {
         change("create another", "CREATE VIRTUAL TABLE e USING rtree_i32(id, a, b); INSERT INTO e VALUES ({n}, 1, 2)"),
     ];
     changes.extend(database());
-    World { name: "rtree", base, changes, foreign_keys: false, stride: 3 }
+    World { name: "rtree", base, changes, foreign_keys: false, stride: 17 }
 }

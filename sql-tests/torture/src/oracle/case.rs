@@ -59,7 +59,7 @@ pub fn run_case(seed: u64, steps: u64) -> Result<CaseStats, String> {
         seed.is_multiple_of(2).then(|| Engine::Maniac.open(directory.path(), "main").expect("the store opens"));
     for n in 0..steps {
         let step = match beginning.next() {
-            Some(sql) => Step::Sql(sql),
+            Some(sql) => Step::Sql(sql.replacen("TABLE", "TABLE IF NOT EXISTS", 1)),
             None => {
                 // The same connection several times in a row: transactions are to get somewhere.
                 if dice.below(4) == 0 {
@@ -73,6 +73,10 @@ pub fn run_case(seed: u64, steps: u64) -> Result<CaseStats, String> {
         stats.steps += 1;
         stats.errors += u64::from(stock.iter().any(Answer::is_error));
         same(&stock, &maniac).map_err(|what| failed(&history, what))?;
+        // A backup into the database removes most tables, and the later steps would mostly fail.
+        if matches!(step, Step::BackupIn { .. }) && !stock.iter().any(Answer::is_error) {
+            beginning = Statements { dice: &mut dice, settings: &settings }.beginning().into_iter();
+        }
         let (stock, maniac) = pairs[at].both(|connection| counters(connection));
         same(&[stock], &[maniac]).map_err(|what| failed(&history, format!("counters: {what}")))?;
         if let Some(collector) = collector.as_ref().filter(|_| n % COLLECT_EVERY == COLLECT_EVERY - 1) {
