@@ -26,6 +26,8 @@ mod scheduler;
 mod session;
 mod status_file;
 mod structure;
+#[cfg(test)]
+mod tests;
 mod wal;
 mod worker;
 
