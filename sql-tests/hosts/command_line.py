@@ -10,7 +10,8 @@ import subprocess
 import sys
 import time
 
-from following import *
+from following import MANIAC, ROOT, Service, connect, create, maniac, maniac_json, run_case, value
+from polling import eventually
 
 BUCKET = f"file://{os.getcwd()}/bucket"
 
