@@ -282,7 +282,7 @@ def many_stores():
     write(paths[0], "UPDATE orders SET amount = 21")
     db("CALL maniac_wait('tenants')")
     for path in paths[1:40]:
-        db(f"FROM maniac_query_at('tenants__{path[8:11]}', 'SELECT 1 FROM orders', version := 1)")
+        db(f"FROM maniac_query_at('tenants__{path[8:11]}', 'SELECT 1 FROM orders', at := 1)")
     eventually(lambda: not any(paths[0] in path for path in db.open_paths()))
     db("CALL maniac_pause('tenants__000')")
     write("backup.maniac", "UPDATE orders SET amount = 22")

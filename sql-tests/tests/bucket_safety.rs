@@ -101,7 +101,7 @@ fn waiting_and_closing_report_a_silent_bucket() {
     writer.text(&format!("CREATE TABLE t(x); {}; SELECT maniac_wait_remote()", bucket.connect()));
     bucket.proxy.stall("/", 0);
     writer.text(&insert(1));
-    writer.refuses("SELECT maniac_wait_remote(NULL, 100)", "versions up to 1, but not version 2: the timeout");
+    writer.refuses("SELECT maniac_wait_remote(NULL, '100 ms')", "versions up to 1, but not version 2: the timeout");
     let printed = writer.exit().unwrap_err().to_string();
     assert!(printed.contains("but not version 2: the bucket does not answer"), "{printed}");
 

@@ -17,7 +17,6 @@ struct Function {
     positional: Vec<String>,
     named: Vec<String>,
     columns: Vec<String>,
-    aliases: Vec<String>,
 }
 
 fn hosts(directory: &Path) -> [Session; 2] {
@@ -25,7 +24,7 @@ fn hosts(directory: &Path) -> [Session; 2] {
 }
 
 fn functions(session: &mut Session) -> Vec<Function> {
-    let sql = "SELECT name, kind, description, parameters, result_columns, aliases FROM maniac_functions()";
+    let sql = "SELECT name, kind, description, parameters, result_columns FROM maniac_functions()";
     let list = |value: &Value| match value {
         Value::Text(text) => text.split(", ").map(String::from).collect(),
         _ => Vec::new(),
@@ -33,7 +32,7 @@ fn functions(session: &mut Session) -> Vec<Function> {
     let function = |row: Vec<Value>| {
         let [name, kind, description] = [0, 1, 2].map(|index| row[index].to_string());
         let (named, positional) = list(&row[3]).into_iter().partition(|parameter| parameter.contains(":="));
-        Function { name, kind, description, positional, named, columns: list(&row[4]), aliases: list(&row[5]) }
+        Function { name, kind, description, positional, named, columns: list(&row[4]) }
     };
     session.run(sql).unwrap().into_iter().map(function).collect()
 }
@@ -52,8 +51,8 @@ fn list_item(label: &str, names: &[String]) -> String {
 }
 
 fn section(function: &Function) -> String {
-    let Function { name, kind, description, positional, named, columns, aliases } = function;
-    let lists = [list_item("Options", named), list_item("Columns", columns), list_item("Deprecated", aliases)];
+    let Function { name, kind, description, positional, named, columns } = function;
+    let lists = [list_item("Options", named), list_item("Columns", columns)];
     let text = format!("\n### `{name}({})` ({kind})\n\n{description}\n\n{}", positional.join(", "), lists.concat());
     format!("{}\n", text.trim_end())
 }

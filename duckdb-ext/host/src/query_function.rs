@@ -128,7 +128,7 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
         // names.
         || unsafe {
             let registered = &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<QueryFunction<C>, C>>();
-            let args = Args::take(info, registered.function.name, registered.function.parameters)?;
+            let args = Args::take(info, registered.function.parameters);
             let query = (registered.function.bind)(&registered.context, &args)?;
             let mut answer = query.execute(Fetch::Columns)?;
             let result = answer.result.raw();

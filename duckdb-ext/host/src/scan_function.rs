@@ -202,7 +202,7 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
         // registration; bind data and result columns are handed over as the API asks.
         || unsafe {
             let registered = &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<ScanFunction<C>, C>>();
-            let args = Args::take(info, registered.function.name, registered.function.parameters)?;
+            let args = Args::take(info, registered.function.parameters);
             let plan = (registered.function.bind)(&registered.context, &args)?;
             for (name, column) in &plan.columns {
                 let name = c_string(name);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use libduckdb_sys as ffi;
-use maniac_base::{Alias, duration};
+use maniac_base::duration;
 use parking_lot::Mutex;
 
 use super::Session;
@@ -21,7 +21,6 @@ use super::any_value::values_of;
 use super::caller::{Context, hold_workers};
 use super::exit::watch;
 use super::internals::Caller;
-use maniac_model::config::aliases;
 use maniac_model::error::{Error, Result};
 pub use maniac_model::field::Field;
 use maniac_model::source::Value;
@@ -96,10 +95,10 @@ pub struct Args {
 impl Args {
     /// # Safety
     /// `info` is a valid bind info of a function with these parameters.
-    pub(super) unsafe fn take(info: ffi::duckdb_bind_info, function: &str, parameters: &[Parameter]) -> Result<Args> {
+    pub(super) unsafe fn take(info: ffi::duckdb_bind_info, parameters: &[Parameter]) -> Args {
         // SAFETY: guaranteed by the caller.
         let mut args = Args { caller: unsafe { Caller::of(info) }, ..Args::default() };
-        for parameter in &with_aliases(function, parameters) {
+        for parameter in parameters {
             // SAFETY: guaranteed by the caller; the values are owned by the callee of `take_value`.
             unsafe {
                 match parameter {
@@ -115,7 +114,7 @@ impl Args {
                 }
             }
         }
-        args.resolve_aliases(aliases::of_function(function))
+        args
     }
 
     /// Returns the arguments of a call that omits all named ones.
@@ -135,20 +134,6 @@ impl Args {
     /// Returns a text that is equal for calls with equal arguments.
     pub fn describe(&self) -> String {
         format!("{:?} {:?}", self.positional, self.named)
-    }
-
-    /// Moves the values of deprecated parameters to their current names.
-    fn resolve_aliases(self, aliases: &[Alias]) -> Result<Args> {
-        let given = || self.named.iter().filter(|(_, field)| *field != Field::Null);
-        let mut renamed = Vec::new();
-        for (name, field) in given() {
-            let alias = Alias::find(aliases, name, |new| given().any(|(name, _)| *name == new));
-            if let Some(alias) = alias.map_err(Error::input)? {
-                let converted = if let Field::Integer(number) = field { alias.convert(number) } else { None };
-                renamed.push((alias.new, converted.map_or_else(|| field.clone(), Field::Text)));
-            }
-        }
-        Ok(if renamed.is_empty() { self } else { self.or(renamed) })
     }
 
     /// Returns the arguments, with `others` as defaults for omitted ones.
@@ -267,19 +252,6 @@ pub fn parse_seconds(name: &str, text: &str, min: Duration) -> Result<Duration> 
     Ok(Duration::from_secs(parse_duration(name, text, min)?.as_secs_f64().ceil() as u64))
 }
 
-/// Returns the parameters of a function, followed by one for each deprecated name.
-fn with_aliases(function: &str, parameters: &[Parameter]) -> Vec<Parameter> {
-    let deprecated = aliases::of_function(function).iter().filter_map(|alias| {
-        parameters.iter().find_map(|parameter| match *parameter {
-            Parameter::Named(name, kind) if name == alias.new => {
-                Some(Parameter::Named(alias.old, if alias.unit.is_some() { Kind::Integer } else { kind }))
-            }
-            _ => None,
-        })
-    });
-    parameters.iter().copied().chain(deprecated).collect()
-}
-
 /// The extra info that DuckDB stores with a registered function.
 pub(super) struct Registered<F: 'static, C> {
     pub function: &'static F,
@@ -320,7 +292,7 @@ pub(super) unsafe fn register_with<F, C>(
         let mut table_function = ffi::duckdb_create_table_function();
         let text = c_string(name);
         ffi::duckdb_table_function_set_name(table_function, text.as_ptr());
-        add_parameters(table_function, &with_aliases(name, parameters));
+        add_parameters(table_function, parameters);
         ffi::duckdb_table_function_set_extra_info(
             table_function,
             Box::into_raw(Box::new(registered)).cast(),
@@ -370,7 +342,7 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
     contain(
         || unsafe {
             let registered = &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<Function<C>, C>>();
-            let args = Args::take(info, registered.function.name, registered.function.parameters)?;
+            let args = Args::take(info, registered.function.parameters);
             for (name, kind) in registered.function.columns {
                 let c_name = c_string(name);
                 with_type(*kind, |t| ffi::duckdb_bind_add_result_column(info, c_name.as_ptr(), t));

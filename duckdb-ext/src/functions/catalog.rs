@@ -14,7 +14,6 @@ use maniac_host::{
     register_constant, register_filter, register_lookup, register_number, register_query, register_range_check,
     register_row_filter, register_scan, register_texts,
 };
-use maniac_model::config::aliases;
 use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::READ_FILTER;
 use maniac_sink::{KEY_FILTER, ROW_FILTER};
@@ -134,8 +133,7 @@ fn describe_table(name: &'static str, description: &'static str, parameters: &[P
         Parameter::Positional(name, _) => name.to_string(),
         Parameter::Named(name, kind) => format!("{name} := {}", type_name(*kind)),
     });
-    let aliases = aliases::of_function(name);
-    FunctionInfo { name, description, is_table: true, parameters: parameters.collect(), columns: Vec::new(), aliases }
+    FunctionInfo { name, description, is_table: true, parameters: parameters.collect(), columns: Vec::new() }
 }
 
 fn type_name(kind: Kind) -> &'static str {

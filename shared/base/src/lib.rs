@@ -2,7 +2,6 @@
 
 #![warn(missing_docs)]
 
-mod alias;
 mod checksum;
 pub mod duration;
 mod ids;
@@ -15,7 +14,6 @@ mod unreadable;
 mod value;
 mod varint;
 
-pub use alias::Alias;
 pub use checksum::{Checksum, checksum};
 pub use ids::{BranchId, PageNo, StoreId, Term, Version};
 pub use json::JsonObject;

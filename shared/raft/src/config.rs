@@ -4,26 +4,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use maniac_base::{Alias, duration};
+use maniac_base::duration;
 use maniac_disk::Disk;
 use maniac_store::StoreError;
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::{Map, Value};
+use serde::{Deserialize, Serialize};
 
 use crate::transport::tls::{Tls, read_tls};
 
 /// The default time that a commit waits for a quorum.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
-
-const ALIASES: &[Alias] = &[
-    Alias::new("certificate", "tls_cert"),
-    Alias::new("key", "tls_key"),
-    Alias::new("authority", "tls_ca"),
-    Alias::with_unit("timeout_ms", "timeout", "ms"),
-    Alias::with_unit("election_ms", "election_timeout", "ms"),
-    Alias::with_unit("catch_up_mb", "catch_up_size", "MB"),
-];
 
 const CATCH_UP_BYTES: u64 = 1_000_000_000;
 /// The default and minimum election timeout: four heartbeats.
@@ -32,7 +21,7 @@ const MAX_ELECTION_MS: u64 = 60_000;
 
 /// The options of `maniac_cluster_create` and `maniac_cluster_start`; see docs/cluster.md.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, remote = "Self")]
+#[serde(deny_unknown_fields)]
 pub struct Config {
     /// The node id. It must never be reused within the cluster.
     pub id: u64,
@@ -60,27 +49,6 @@ pub struct Config {
     /// The amount of log beyond the retention that the leader keeps for nodes that lag.
     #[serde(skip_serializing_if = "Option::is_none")]
     catch_up_size: Option<Bytes>,
-}
-
-// `remote = "Self"` makes the derived code inherent functions, so that aliases can be resolved
-// first, for both SQL arguments and stored settings.
-impl<'de> Deserialize<'de> for Config {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Config, D::Error> {
-        let (given, mut options) = (Map::deserialize(deserializer)?, Map::new());
-        for (name, value) in &given {
-            let alias = Alias::find(ALIASES, name, |new| given.contains_key(new)).map_err(D::Error::custom)?;
-            let converted = alias.and_then(|alias| alias.convert(value.as_number()?));
-            let name = alias.map_or(name.as_str(), |alias| alias.new);
-            options.insert(name.to_owned(), converted.map_or_else(|| value.clone(), Value::String));
-        }
-        Config::deserialize(Value::Object(options)).map_err(D::Error::custom)
-    }
-}
-
-impl Serialize for Config {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Config::serialize(self, serializer)
-    }
 }
 
 /// A duration in milliseconds, written with a unit: `"5 seconds"`.
@@ -209,15 +177,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deprecated_names_give_the_same_configuration() {
+    fn a_stored_configuration_keeps_its_values() {
         let parse = |options: &str| Config::parse(&format!(r#"{{"id": 1, "listen": "127.0.0.1:1", {options}}}"#));
-        let old = r#""timeout_ms": 60000, "election_ms": 1500, "catch_up_mb": 2000, "key": "/k""#;
-        let new = r#""timeout": "1m", "election_timeout": "1.5s", "catch_up_size": "2 GB", "tls_key": "/k""#;
-        let config = parse(new).unwrap();
-        assert_eq!(parse(old).unwrap(), config);
+        let options = r#""timeout": "1m", "election_timeout": "1.5s", "catch_up_size": "2 GB", "tls_key": "/k""#;
+        let config = parse(options).unwrap();
         assert_eq!(Config::parse(&config.to_json().unwrap()).unwrap(), config);
         assert_eq!((config.timeout().as_secs(), config.catch_up_bytes()), (60, 2_000_000_000));
-        let error = parse(r#""timeout_ms": 1, "timeout": "1s""#).unwrap_err().to_string();
-        assert!(error.contains("both are given: remove timeout_ms"), "{error}");
     }
 }

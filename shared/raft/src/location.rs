@@ -6,7 +6,6 @@
 
 use std::path::PathBuf;
 
-use maniac_base::Alias;
 use maniac_disk::Disk;
 use maniac_disk::os::cache_directory;
 use maniac_store::StoreError;
@@ -16,12 +15,6 @@ use crate::config::{cluster_error, is_local, misconfigured};
 use crate::transport::tls::{Tls, read_tls};
 
 const SCHEME: &str = "maniac://";
-const ALIASES: &[Alias] = &[
-    Alias::new("certificate", "tls_cert"),
-    Alias::new("key", "tls_key"),
-    Alias::new("authority", "tls_ca"),
-    Alias::new("cache", "cache_dir"),
-];
 
 /// A parsed `maniac://` URL. The branch and the option values may be percent-encoded.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -62,8 +55,6 @@ impl Location {
         };
         for setting in settings.split('&').filter(|setting| !setting.is_empty()) {
             let (name, value) = setting.split_once('=').unwrap_or((setting, ""));
-            let is_given = |new: &str| settings.split('&').any(|other| other.split('=').next() == Some(new));
-            let name = Alias::find(ALIASES, name, is_given).map_err(invalid)?.map_or(name, |alias| alias.new);
             let option = match name {
                 "tls_cert" => &mut location.tls_cert,
                 "tls_key" => &mut location.tls_key,
@@ -132,7 +123,6 @@ mod tests {
             ("maniac://localhost:1/%ff", "%ff does not decode"),
             ("maniac://localhost/main", "\"localhost\" has no port"),
             ("maniac://db.example:5001/main", "db.example:5001 is not on this machine"),
-            ("maniac://localhost:1/main?cache=a&cache_dir=b", "both are given: remove cache"),
             ("maniac://localhost:1/main?tls=no", "no setting tls"),
         ] {
             let error = Location::parse(text).unwrap_err().to_string();

@@ -35,11 +35,10 @@ pub fn wait(context: &Context<'_>) -> Result<i64> {
     let at = given(0).map(|_| point(context, 0)).transpose()?;
     let timeout = match given(1) {
         None => Duration::MAX,
-        // A bare number of milliseconds is deprecated.
-        Some(ValueRef::Integer(ms)) => Duration::from_millis(ms.max(0) as u64),
-        Some(_) => {
+        Some(ValueRef::Text(_)) => {
             duration::parse_option("timeout", &context.get::<String>(1)?, Duration::ZERO).map_err(invalid_call)?
         }
+        Some(_) => return Err(invalid_call("timeout must be a duration with a unit, such as '5 seconds'")),
     };
     let should_continue = should_continue(context)?;
     with_store(context, |database| {

@@ -64,7 +64,7 @@ fn describe<T: TableFunction>() -> FunctionInfo {
     let required = required.iter().map(|(name, _)| name.to_string());
     let parameters = required.chain(optional.iter().map(|(name, _)| format!("[{name}]"))).collect();
     let columns = columns.iter().map(|(name, _)| *name).collect();
-    FunctionInfo { name, description, is_table: true, parameters, columns, aliases: &[] }
+    FunctionInfo { name, description, is_table: true, parameters, columns }
 }
 
 fn register<T: TableFunction>(connection: &Connection, error_slot: &ErrorSlot) -> Result<()> {

@@ -20,7 +20,7 @@ use crate::router_state::RouterState;
 /// The state that all databases of this process share.
 pub static PROCESS: LazyLock<Arc<Process>> = LazyLock::new(|| Process::new(warn));
 
-/// Parses the value of `PRAGMA maniac_read`. A bare number of milliseconds is deprecated.
+/// Parses the value of `PRAGMA maniac_read`. A bare number is in milliseconds, as in its result.
 fn max_staleness(value: &str) -> VfsResult<Option<Duration>> {
     let age = value.parse().map(Duration::from_millis).ok().or_else(|| duration::parse(value));
     match (value.to_ascii_lowercase().as_str(), age) {

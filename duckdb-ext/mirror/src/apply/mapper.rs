@@ -221,7 +221,6 @@ pub struct Evolution {
     /// The progress of the evolution.
     pub stage: Stage,
     /// The shadow's mapping: the new one before the swap, and the old one after it.
-    #[serde(deserialize_with = "maniac_model::config::aliases::stored_mapping")]
     pub mapping: Mapping,
     /// How long the old table is kept after the swap, in ms.
     pub keep_ms: i64,

@@ -22,7 +22,6 @@ use crate::apply::mapper::Mapper;
 pub struct Definition {
     /// The version that the mappings were written for, and that the histories have reached.
     pub version: u64,
-    #[serde(deserialize_with = "maniac_model::config::aliases::stored_mappings")]
     pub mappings: Mappings,
     pub lineage: Lineage,
     pub views: ViewDefinitions,

@@ -1,10 +1,7 @@
 //! Parses a configuration, and locates errors in it: `shop.toml, line 12, tables.orders.filter`.
 
-use serde::Deserialize;
-use toml::Spanned;
-use toml::de::{DeTable, DeValue, Deserializer};
+use toml::de::{DeTable, DeValue};
 
-use super::aliases;
 use super::sections::Config;
 use crate::error::{Error, Result};
 
@@ -43,7 +40,7 @@ impl Document {
     /// # Errors
     /// Fails on invalid TOML, an unknown key, or a value of the wrong type.
     pub fn read(&self) -> Result<Config> {
-        Config::deserialize(Deserializer::from(self.parse()?)).map_err(|error| {
+        toml::from_str(&self.text).map_err(|error| {
             let at = error.span().map(|span| span.start);
             let key = at.and_then(|at| self.find(&|_, span| span.contains(&at)));
             self.error(at, key.map(|(key, _)| key), error.message())
@@ -62,14 +59,6 @@ impl Document {
         self.error(None, Some(key.to_string()), message)
     }
 
-    /// Parses the text and replaces deprecated keys.
-    fn parse(&self) -> Result<Spanned<DeTable<'_>>> {
-        let mut table = DeTable::parse(&self.text)
-            .map_err(|error| self.error(error.span().map(|span| span.start), None, error.message()))?;
-        aliases::resolve(table.get_mut()).map_err(|(at, message)| self.error(Some(at), None, &message))?;
-        Ok(table)
-    }
-
     fn error(&self, at: Option<usize>, key: Option<String>, message: &str) -> Error {
         let line = at.map(|at| format!(", line {}", self.text[..at.min(self.text.len())].matches('\n').count() + 1));
         let key = key.map(|key| format!(", {key}"));
@@ -78,7 +67,7 @@ impl Document {
 
     /// Returns the first matching key and its byte offset.
     fn find(&self, is_wanted: &dyn Fn(&str, std::ops::Range<usize>) -> bool) -> Option<(String, usize)> {
-        let table = self.parse().ok()?;
+        let table = DeTable::parse(&self.text).ok()?;
         find_in(table.get_ref(), "", is_wanted)
     }
 }

@@ -1,6 +1,5 @@
 //! A mirror's TOML configuration: the options of `maniac_attach`, table mappings, and views.
 
-pub mod aliases;
 mod document;
 mod sections;
 mod value;

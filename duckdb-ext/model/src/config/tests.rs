@@ -92,31 +92,8 @@ fn the_published_schema_has_the_keys_that_the_parser_knows() {
 }
 
 #[test]
-fn deprecated_keys_give_the_same_configuration() {
-    let old = "mirror.exclude = ['a']\ningestion.batch_timeout_ms = '${UNSET:-20}'\n\
-               maintenance.keep_snapshots_s = 3_600\ntiers.age_by.hot = 'at'\nviews.cold.query = 'q'\n\
-               [tables.history]\nexclude = ['b']\nwhere = 'c'\nrename.history = 'd'";
-    let new = "mirror.exclude_tables = ['a']\ningestion.batch_interval = '${UNSET:-20} ms'\n\
-               maintenance.snapshot_retention = '3600 seconds'\ntiers.age_column.hot = 'at'\nviews.cold.query = 'q'\n\
-               [tables.history]\nexclude_columns = ['b']\nfilter = 'c'\nrename.history = 'd'";
-    let config = Document::stored(old).read().unwrap();
-    assert_eq!(config, Document::stored(new).read().unwrap());
-    assert!(config.parameters().unwrap().contains(&("batch_interval", Field::text("20 ms"))));
-    assert!(config.views.0[0].0 == "cold" && config.tables.get("history").unwrap().rename.get("history").is_some());
-    assert_eq!(
-        error("[tiers]\nhot_for = '1 day'\nhot = '2 days'"),
-        "config, line 3: hot is a deprecated name for hot_for, and both are given: remove hot"
-    );
-}
-
-#[test]
-fn a_stored_mapping_may_have_deprecated_keys() {
-    let read = |json| aliases::stored_mapping(&mut serde_json::Deserializer::from_str(json)).unwrap();
-    let old = r#"{"exclude":["a"],"where":"b","history":"h","computed":{"z":"1","a":"2"}}"#;
-    let new = r#"{"exclude_columns":["a"],"filter":"b","history_table":"h","computed":{"z":"1","a":"2"}}"#;
-    assert_eq!(serde_json::to_string(&read(old)).unwrap(), new);
-    assert_eq!(read(old), read(new));
-    let all = format!(r#"{{"t":{old}}}"#);
-    let all = aliases::stored_mappings(&mut serde_json::Deserializer::from_str(&all)).unwrap();
-    assert_eq!(all.get("t"), Some(&read(new)));
+fn a_stored_mapping_keeps_the_order_of_its_columns() {
+    let stored = r#"{"t":{"exclude_columns":["a"],"filter":"b","history_table":"h","computed":{"z":"1","a":"2"}}}"#;
+    let mappings: crate::schema::Mappings = serde_json::from_str(stored).unwrap();
+    assert_eq!(serde_json::to_string(&mappings).unwrap(), stored);
 }

@@ -16,12 +16,11 @@ pub fn path_from_bytes(bytes: &[u8]) -> &Path {
 
 /// Returns the directory for cached stores, without creating it.
 ///
-/// The first variable that is set and not empty decides: `$MANIAC_CACHE_DIR`, the deprecated
-/// `$MANIAC_CACHE`, `$XDG_CACHE_HOME/maniac`, `$HOME/.cache/maniac`.
+/// The first variable that is set and not empty decides: `$MANIAC_CACHE_DIR`,
+/// `$XDG_CACHE_HOME/maniac`, `$HOME/.cache/maniac`.
 pub fn cache_directory() -> Option<PathBuf> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     variable("MANIAC_CACHE_DIR")
-        .or_else(|| variable("MANIAC_CACHE"))
         .or_else(|| Some(variable("XDG_CACHE_HOME")?.join("maniac")))
         .or_else(|| Some(variable("HOME")?.join(".cache/maniac")))
 }

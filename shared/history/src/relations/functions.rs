@@ -1,7 +1,5 @@
 //! `maniac_functions`: a row per function of the loaded extension.
 
-use maniac_base::Alias;
-
 use super::{Field, Relation, Rows, Type};
 
 /// The declaration of `maniac_functions`.
@@ -13,7 +11,6 @@ pub const FUNCTIONS: Relation = Relation {
         ("kind", Type::Text),
         ("parameters", Type::Text),
         ("result_columns", Type::Text),
-        ("aliases", Type::Text),
         ("description", Type::Text),
     ],
 };
@@ -31,8 +28,6 @@ pub struct FunctionInfo {
     pub parameters: Vec<String>,
     /// The result columns. Empty for a scalar function, or if they depend on the arguments.
     pub columns: Vec<&'static str>,
-    /// The deprecated names of parameters.
-    pub aliases: &'static [Alias],
 }
 
 /// Returns the rows of `maniac_functions`, sorted by name.
@@ -40,13 +35,11 @@ pub fn functions(mut functions: Vec<FunctionInfo>) -> Rows {
     functions.sort_by_key(|function| (function.name, function.is_table));
     let null_if_empty = |text: String| Field::from((!text.is_empty()).then_some(text));
     Box::new(functions.into_iter().map(move |function| {
-        let aliases: Vec<_> = function.aliases.iter().map(|alias| format!("{} -> {}", alias.old, alias.new)).collect();
         Ok(vec![
             Field::text(function.name),
             Field::text(if function.is_table { "table" } else { "scalar" }),
             null_if_empty(function.parameters.join(", ")),
             null_if_empty(function.columns.join(", ")),
-            null_if_empty(aliases.join(", ")),
             Field::text(function.description),
         ])
     }))

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use maniac_base::{Alias, duration};
+use maniac_base::duration;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -177,7 +177,6 @@ fn without_secrets(url: &str) -> String {
     [&url[..scheme], rest.split('?').next().unwrap_or_default()].concat()
 }
 
-const ALIASES: &[Alias] = &[Alias::new("flush_interval", "upload_interval")];
 const INTEGRITY_CHECK: &str = "integrity_check";
 
 fn integrity_check(value: Option<String>) -> Result<bool, String> {
@@ -191,23 +190,19 @@ pub fn asks_for_integrity_check(options: &str) -> bool {
     object(options).and_then(|mut options| integrity_check(options.remove(INTEGRITY_CHECK))) == Ok(true)
 }
 
-/// Parses the JSON options into a map, and replaces deprecated names.
+/// Parses the JSON options into a map.
 fn object(text: &str) -> Result<BTreeMap<String, String>, String> {
     if text.trim().is_empty() {
         return Ok(BTreeMap::new());
     }
     let expected = || "they must be a JSON object, such as '{\"region\": \"eu-central-1\"}'".to_owned();
     let values: Map<String, Value> = serde_json::from_str(text).map_err(|_| expected())?;
-    let option = |(name, value): (&String, &Value)| {
-        let alias = Alias::find(ALIASES, name, |new| values.contains_key(new))?;
-        let name = alias.map_or(name.as_str(), |alias| alias.new).to_owned();
-        match value {
-            Value::String(text) => Ok((name, text.clone())),
-            Value::Bool(_) | Value::Number(_) => Ok((name, value.to_string())),
-            _ => Err(format!("\"{name}\" must be a string, a number or a boolean")),
-        }
+    let option = |(name, value)| match value {
+        Value::String(text) => Ok((name, text)),
+        Value::Bool(_) | Value::Number(_) => Ok((name, value.to_string())),
+        _ => Err(format!("\"{name}\" must be a string, a number or a boolean")),
     };
-    values.iter().map(option).collect()
+    values.into_iter().map(option).collect()
 }
 
 fn configured<B, K: FromStr>(
@@ -264,7 +259,6 @@ mod tests {
             ("s3://bucket/x", r#"{"regoin": "x"}"#, "\"regoin\" is not an option of this storage type"),
             ("file:///tmp/x", r#"{"region": "x"}"#, "\"region\" is not an option of this storage type"),
             ("s3://bucket/x", r#"{"upload_interval": "soon"}"#, "upload_interval must be a duration"),
-            ("s3://bucket/x", r#"{"flush_interval": "soon"}"#, "upload_interval must be a duration"),
             ("s3://bucket/x", r#"{"fetch": "never"}"#, "fetch must be now, background or on_demand"),
         ] {
             let message = refused(url, options);
