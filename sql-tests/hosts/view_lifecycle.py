@@ -30,8 +30,8 @@ def create(name, query, options="deferred := false"):
 
 
 create("totals", "SELECT k, count(*) AS n FROM t GROUP BY k")
-restart(";".join(f"ALTER TABLE _maniac_views DROP {column}" for column in ["is_deferred", "version", "steps"]))
-check("definitions in their first format")
+restart()
+check("a restart with one view")
 
 create("top", TOP.format(2))
 create("latest", "SELECT * FROM t QUALIFY row_number() OVER (PARTITION BY k ORDER BY id DESC) = 1")

@@ -52,10 +52,7 @@ impl Mapper {
     /// Reads the stored state. Returns `None` if the mirror has never been configured.
     pub fn read(session: &Session, target: &Target) -> Result<Option<Mapper>> {
         let Some((config, stopped)) = state::read_config(session, target)? else { return Ok(None) };
-        // Older mirrors have stored only the stopped tables.
-        let older =
-            |_| serde_json::from_str(&stopped).map(|stopped| StoredMapper { stopped, ..StoredMapper::default() });
-        let stored: StoredMapper = serde_json::from_str(&stopped).or_else(older).map_err(Error::source)?;
+        let stored: StoredMapper = serde_json::from_str(&stopped).map_err(Error::source)?;
         let evolutions = state::read_evolutions(session, target)?.map(|text| serde_json::from_str(&text));
         let evolutions = evolutions.transpose().map_err(Error::source)?.unwrap_or_default();
         Ok(Some(Mapper(Arc::new(StoredMapper { config: Document::stored(&config).read()?, evolutions, ..stored }))))
@@ -216,7 +213,6 @@ pub struct Evolution {
     /// Whether `table` names a materialized view.
     pub is_view: bool,
     /// The mirror started this evolution itself, to replace a large overlay with a full copy.
-    #[serde(default)]
     pub is_copy: bool,
     /// The progress of the evolution.
     pub stage: Stage,

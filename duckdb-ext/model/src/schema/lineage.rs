@@ -17,7 +17,6 @@ pub struct Lineage {
     /// for as long as it has a mapping.
     tables: BTreeMap<String, Vec<String>>,
     /// The declared types of these columns.
-    #[serde(default)]
     types: BTreeMap<String, Vec<String>>,
     /// The current name of each mapped table, by its former names.
     renamed: BTreeMap<String, String>,

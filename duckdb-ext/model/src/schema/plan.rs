@@ -244,7 +244,7 @@ fn follow(
 }
 
 /// Redefines the tables whose columns differ from the source's, and returns their source names.
-/// Older versions of the extension omitted some columns.
+/// That happens if another client has changed the stored column metadata.
 pub fn renew(tables: &mut Tables, sources: &[SourceTable], reserved: &Names) -> HashSet<String> {
     let mut renewed = HashSet::new();
     for source in sources {

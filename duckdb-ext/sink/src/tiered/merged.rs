@@ -39,7 +39,6 @@ pub struct MergedTable {
     /// The first key column.
     key: String,
     /// Present unless the key is the rowid.
-    #[serde(default)]
     marked: Option<MarkedKey>,
     columns: Vec<Column>,
     /// The ranges that are read from the lake.

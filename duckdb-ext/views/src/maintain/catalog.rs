@@ -20,7 +20,6 @@ pub struct StoredView {
     pub refresh: Option<u64>,
     /// The reason why the view has stopped.
     pub stopped: Option<String>,
-    #[serde(default)]
     pub is_deferred: bool,
     /// The version at which a refreshed view was computed.
     #[serde(skip)]
@@ -38,10 +37,8 @@ pub struct StoredStep {
     pub query: Sql,
 }
 
-const FIRST_COLUMNS: &str =
-    "place BIGINT, view_name VARCHAR, query VARCHAR, kept_in VARCHAR, refresh_s BIGINT, stopped VARCHAR";
-/// The columns that the tables of earlier builds lack.
-const LATER_COLUMNS: [&str; 3] = ["is_deferred BOOLEAN", "version BIGINT", "steps VARCHAR"];
+const COLUMNS: &str = "place BIGINT, view_name VARCHAR, query VARCHAR, kept_in VARCHAR, refresh_s BIGINT, \
+                       stopped VARCHAR, is_deferred BOOLEAN, version BIGINT, steps VARCHAR";
 
 /// Returns true if the mirror has the table of view definitions.
 pub fn has_catalog(connection: &Connection) -> bool {
@@ -50,14 +47,7 @@ pub fn has_catalog(connection: &Connection) -> bool {
 }
 
 pub fn create(session: &Session, target: &Target) -> Result<()> {
-    let table = target.table(VIEWS_TABLE);
-    let later = LATER_COLUMNS.iter().joined(", ");
-    session.run(&sql!("CREATE TABLE IF NOT EXISTS {table} ({FIRST_COLUMNS}, {later})")).map(drop)
-}
-
-/// Returns whether the table has `LATER_COLUMNS`, or `None` if it does not exist.
-fn has_later_columns(session: &Session, target: &Target) -> Option<bool> {
-    Some(columns(session, &target.catalog, &target.schema, VIEWS_TABLE)?.iter().any(|(name, _)| name == "steps"))
+    session.run(&sql!("CREATE TABLE IF NOT EXISTS {} ({COLUMNS})", target.table(VIEWS_TABLE))).map(drop)
 }
 
 /// Returns the stored views in dependency order.
@@ -65,13 +55,9 @@ pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
     if !state::has_table(session, target, VIEWS_TABLE)? {
         return Ok(Vec::new());
     }
-    let later = match has_later_columns(session, target) {
-        None | Some(true) => "is_deferred::VARCHAR, version::VARCHAR, steps",
-        // Any view with a refresh interval may have been stale.
-        Some(false) => "'false', CASE WHEN refresh_s > 0 THEN '0' END, NULL::VARCHAR",
-    };
     let rows = session.query(&sql!(
-        "SELECT view_name, query, kept_in, refresh_s::VARCHAR, stopped, {later} FROM {} ORDER BY place",
+        "SELECT view_name, query, kept_in, refresh_s::VARCHAR, stopped, is_deferred::VARCHAR, version::VARCHAR, steps \
+         FROM {} ORDER BY place",
         target.table(VIEWS_TABLE)
     ))?;
     let number = |text: Option<String>| text.and_then(|text| text.parse().ok());
@@ -96,11 +82,6 @@ pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
 /// Replaces all stored views.
 pub fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<()> {
     let table = writer.connection().target.table(VIEWS_TABLE);
-    if has_later_columns(&writer.connection().session, &writer.connection().target) == Some(false) {
-        for column in LATER_COLUMNS {
-            writer.connection().session.run(&sql!("ALTER TABLE {table} ADD COLUMN {column}"))?;
-        }
-    }
     let session = &writer.connection().session;
     session.run(&sql!("DELETE FROM {table}"))?;
     let rows = views.iter().enumerate().map(|(position, view)| {
