@@ -26,8 +26,10 @@ pub unsafe extern "C" fn maniac_init_c_api(
     unsafe { maniac_host::load(info, access, MIRROR_LIMIT + OWN_SESSIONS, start) }
 }
 
-/// The settings of the extension's own connections: UTC, and otherwise DuckDB's defaults.
-const FIXED_SETTINGS: [&str; 8] = [
+/// The settings of the extension's own connections. The results of mappings and views must not
+/// depend on the user's settings.
+const FIXED_SETTINGS: [&str; 10] = [
+    // These two exist only if ICU is loaded.
     "TimeZone = 'UTC'",
     "Calendar = 'gregorian'",
     "default_collation = ''",
@@ -36,25 +38,22 @@ const FIXED_SETTINGS: [&str; 8] = [
     "scalar_subquery_error_on_multiple_rows = true",
     "integer_division = false",
     "ieee_floating_point_ops = true",
+    // DuckDB 1.5 serializes lambdas in a syntax that it deprecates.
+    "lambda_syntax = 'ENABLE_SINGLE_ARROW'",
+    // A view that no longer binds must not abort the mirror's transaction. Before DuckDB 2.0, this
+    // is the default and there is no such setting.
+    "default_transaction_invalidation_policy = 'SYNTACTIC_ERRORS_DO_NOT_INVALIDATE'",
 ];
 
 fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()> {
     maniac_logging::init();
-    for session in &sessions {
-        // The results of mappings and views must not depend on the user's settings. The time zone
-        // and calendar settings exist only if ICU is loaded, so a failure is expected without it.
-        for setting in FIXED_SETTINGS {
-            if let Err(error) = session.run(&sql!("SET SESSION {setting}")) {
-                tracing::debug!(setting, kind = ?error.kind(), "cannot apply a session setting");
-            }
+    // This cannot wait for a session's first use, when `lock_configuration` may forbid it.
+    for setting in FIXED_SETTINGS {
+        let statement = sql!("SET SESSION {setting}");
+        // An unknown setting is tried only once, because DuckDB searches for similar names.
+        if let Err(error) = sessions.iter().try_for_each(|session| session.run(&statement).map(drop)) {
+            tracing::debug!(setting, kind = ?error.kind(), "cannot apply a session setting");
         }
-        // DuckDB 1.5 serializes lambdas in a syntax that it deprecates. Other versions may lack
-        // this setting.
-        let _ = session.run("SET SESSION lambda_syntax = 'ENABLE_SINGLE_ARROW'");
-        // A view that no longer binds must not abort the mirror's transaction. Before DuckDB 2.0,
-        // this is the default and there is no such setting.
-        let _ =
-            session.run("SET SESSION default_transaction_invalidation_policy = 'SYNTACTIC_ERRORS_DO_NOT_INVALIDATE'");
     }
     let registrar = sessions.pop().ok_or_else(|| Error::input("no connection to register functions with"))?;
     crate::shutdown::on_load(&registrar)?;

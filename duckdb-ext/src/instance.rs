@@ -22,7 +22,7 @@ use maniac_model::source::Source;
 
 use crate::servers::{RouteServers, Servers};
 
-/// How often the reaper polls for user connections. A poll costs 0.4 ms of CPU time.
+/// How often the reaper polls for user connections. Its query costs 0.4 ms of CPU time.
 const REAPER_PERIOD: Duration = Duration::from_millis(40);
 const CONNECTION_COUNT: &str = "SELECT count::VARCHAR FROM duckdb_connection_count()";
 /// The number of consecutive polls that must find no user connection. A host may close one
@@ -240,25 +240,25 @@ fn reap(session: Session, instance: &Weak<Instance>, own: usize) {
         let Some(instance) = instance.upgrade() else { return };
         polls = polls.wrapping_add(1);
         instance.close_idle(KEEP_OPEN);
-        let quiet = match polls.is_multiple_of(REAPER_QUIET_EVERY) {
-            true => instance.sessions.try_pause_writers(REAPER_TIMEOUT),
-            false => None,
-        };
+        let is_thorough = polls.is_multiple_of(REAPER_QUIET_EVERY);
+        let quiet = is_thorough.then(|| instance.sessions.try_pause_writers(REAPER_TIMEOUT));
         let Some(working) = busy() else {
             std::mem::forget(count);
             std::mem::forget(session);
             return;
         };
+        // The application may hold the instance open without any connection. A query is then
+        // needed only now and then, to notice that the database has been invalidated.
+        let is_held = session.instance_references().is_some_and(|count| count > own);
         let connections = match &count {
+            _ if is_held && !is_thorough && alone == 0 => Ok(None),
             Some(count) => count.value(),
             None => session.prepared(CONNECTION_COUNT).and_then(|prepared| count.insert(prepared).value()),
         };
         drop(quiet);
         instance.workers.release_overdue();
         drop(working);
-        // The application may hold the instance open without any connection.
-        let is_held = connections.is_ok() && session.instance_references().is_some_and(|count| count > own);
-        if is_held || !is_alone(&connections, own) {
+        if is_held && connections.is_ok() || !is_alone(&connections, own) {
             alone = 0;
             continue;
         }
