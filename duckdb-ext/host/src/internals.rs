@@ -3,10 +3,12 @@
 //!
 //! Neither layout is assumed. Each is located by an experiment in the running host, and is reported
 //! as unknown if the experiment fails. Nothing is written, and the search reads through the kernel,
-//! so a wrong address cannot crash the host. See docs/design/073-closed-instances.md.
+//! so a wrong address cannot crash the host. Nothing is read in a version that has not been tested.
+//! See docs/design/073-closed-instances.md.
 
 #![allow(unsafe_code)]
 
+use std::ffi::CStr;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use libduckdb_sys as ffi;
@@ -16,20 +18,28 @@ const WORD: usize = size_of::<usize>();
 /// The part of a client context that is searched, in bytes.
 const CONTEXT_BYTES: usize = 1024;
 
+/// The versions on which the tests run. docs/limits.md lists them too.
+const TESTED_VERSIONS: [&CStr; 4] = [c"v1.5.5", c"v1.5.6", c"v2.0.0", c"v2.0.1"];
+
+fn is_tested_version() -> bool {
+    // SAFETY: DuckDB returns a static text that ends with NUL.
+    TESTED_VERSIONS.contains(&unsafe { CStr::from_ptr(ffi::duckdb_library_version()) })
+}
+
 fn pointer_at(address: usize) -> Option<usize> {
     peek(address).map(usize::from_ne_bytes)
 }
 
 /// The address of the client context of the connection that has bound a call.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct Caller(usize);
 
 impl Caller {
     /// # Safety
     /// `info` is a valid bind info.
-    pub(super) unsafe fn of(info: ffi::duckdb_bind_info) -> Caller {
+    pub(super) unsafe fn of(info: ffi::duckdb_bind_info) -> Option<Caller> {
         // SAFETY: a bind info begins with a pointer. What that points to is read with `peek` only.
-        Caller(unsafe { info.cast::<usize>().read() })
+        is_tested_version().then(|| Caller(unsafe { info.cast::<usize>().read() }))
     }
 
     /// Returns the offsets that may hold the auto-commit flag: those after a pointer to the
@@ -57,6 +67,9 @@ impl References {
         connections: usize,
         connect: impl FnOnce() -> T,
     ) -> (Option<References>, T) {
+        if !is_tested_version() {
+            return (None, connect());
+        }
         // The handle points to an object that holds a shared pointer to the instance.
         let control_block = pointer_at(database as usize).and_then(|object| pointer_at(object.wrapping_add(WORD)));
         let address = control_block.map(|block| block.wrapping_add(WORD)).filter(|address| address % WORD == 0);

@@ -88,8 +88,8 @@ const MAX_SECONDS: u64 = 365_250 * 24 * 3600;
 pub struct Args {
     positional: Vec<Field>,
     named: Vec<(&'static str, Field)>,
-    /// The connection that bound the call.
-    pub caller: Caller,
+    /// The connection that bound the call, if it can be inspected.
+    pub caller: Option<Caller>,
 }
 
 impl Args {

@@ -99,7 +99,7 @@ fn is_behind(instance: &Arc<Instance>, args: &Args) -> bool {
 }
 
 fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    if super::transaction::is_open(instance, args.caller)? {
+    if args.caller.map_or(Ok(false), |caller| super::transaction::is_open(instance, caller))? {
         return Err(Error::input(
             "maniac_wait cannot run inside a transaction, whose snapshot would not show the new rows: call it \
              before BEGIN (in a dbt hook, set transaction: false)",

@@ -13,7 +13,7 @@ pub static FLAGS: Function<Instance> = Function {
     columns: &[("byte", Kind::Integer), ("is_set", Kind::Boolean)],
     is_long: |_, _| false,
     start: |_, args| {
-        let caller = args.caller;
+        let Some(caller) = args.caller else { return Ok(Box::new(std::iter::empty())) };
         let flags = caller
             .flag_offsets()
             .filter_map(move |offset| Some((offset, caller.byte_at(offset).filter(|byte| *byte <= 1)?)));
