@@ -1,7 +1,7 @@
 #!/bin/sh
 # In SQLite 3.40, min() and max() ignore their FILTER clause in a window whose frame has a moving
 # start. sum() applies it, and so does max() in 3.54.1. A translation cannot agree with both.
-# Maniac's handling: duckdb-ext/model/src/translate/function.rs refuses such a call.
+# Maniac's handling: duckdb-ext/translate/src/function.rs refuses such a call.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,7 +1,7 @@
 #!/bin/sh
 # The crate sqlite3-parser 0.17.0 reads `LIMIT 3, 90` as `LIMIT 3 OFFSET 90`. In SQLite, the first
 # number of that form is the offset. A query that is parsed and printed again returns other rows.
-# Maniac's handling: `with_offsets` in duckdb-ext/src/translate/mod.rs.
+# Maniac's handling: `with_offsets` in duckdb-ext/translate/src/statement.rs.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -8,15 +8,14 @@ use super::Session;
 use super::scalar_function::{Arguments, Scalar, register_scalar};
 use super::table_function::Kind;
 use maniac_model::error::{Error, Result};
-use maniac_model::translate::RANGE_CHECK;
 
-/// Registers [`RANGE_CHECK`]. The same check in SQL would evaluate its argument twice.
+/// Registers the function as `name`. The same check in SQL would evaluate its argument twice.
 ///
 /// # Errors
 /// Fails if DuckDB rejects the function.
-pub fn register_range_check(session: &Session) -> Result<()> {
+pub fn register_range_check(session: &Session, name: &'static str) -> Result<()> {
     // SAFETY: the body expects these types.
-    unsafe { register_scalar(session, RANGE_CHECK, ([Kind::Double; 2], Kind::Double), RangeCheck) }
+    unsafe { register_scalar(session, name, ([Kind::Double; 2], Kind::Double), RangeCheck) }
 }
 
 struct RangeCheck;

@@ -9,4 +9,3 @@ pub mod field;
 pub mod schema;
 pub mod source;
 pub mod sql;
-pub mod translate;

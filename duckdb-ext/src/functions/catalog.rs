@@ -100,7 +100,7 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     register_lookup(session, &time_travel::AT, instance)?;
     register_lookup(session, &time_travel::AT_OR_BEFORE, instance)?;
     register_number(session, &AVERAGE)?;
-    register_range_check(session)?;
+    register_range_check(session, maniac_translate::RANGE_CHECK)?;
     register_texts(session)?;
     register_filter(session, &READ_FILTER)?;
     register_row_filter(session, &ROW_FILTER)?;

@@ -10,9 +10,9 @@ use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, Selection};
 use maniac_model::sql::{Sql, literal, sql};
-use maniac_model::translate::{Relation, relation_of, translate};
 use maniac_sink::{Connection, SchemaPin, Sink, Target};
 use maniac_sqlite_format::Schema;
+use maniac_translate::{Relation, Untranslatable, relation_of, translate};
 
 use crate::apply::state::MirrorState;
 use crate::apply::transaction::in_transaction;
@@ -161,16 +161,17 @@ impl SourceViews {
         if state.tables.iter().any(|table| table.name.eq_ignore_ascii_case(name)) {
             return Err("a mapped table has its name".to_string());
         }
-        let translation = translate(name, sql, &|name| match state.tables.position(name).zip(schema.table(name)) {
+        let catalog = |name: &str| match state.tables.position(name).zip(schema.table(name)) {
             Some((index, definition)) if state.tables[index].projection.is_none() => {
                 Ok(relation_of(&state.tables[index], definition))
             }
-            Some(_) => Err(format!("it reads {name}, which the mirror shows as its mapping says")),
+            Some(_) => Err(Untranslatable(format!("it reads {name}, which the mirror shows as its mapping says"))),
             None => views
                 .get(&name.to_ascii_lowercase())
                 .cloned()
-                .ok_or_else(|| format!("it reads {name}, which the mirror does not have")),
-        })?;
+                .ok_or_else(|| Untranslatable(format!("it reads {name}, which the mirror does not have"))),
+        };
+        let translation = translate(name, sql, &catalog).map_err(|reason| reason.0)?;
         let comment = format!("{sql}\n-- translation {:016x}", checksum(translation.query.as_bytes()));
         let Connection { session, target, .. } = sink.connection();
         let (key, qualified) = (name.to_ascii_lowercase(), target.table(name));

@@ -8,8 +8,8 @@ use maniac_base::Version;
 use maniac_host::Activity;
 use maniac_host::sessions::Sessions;
 use maniac_model::error::Error;
-use maniac_model::translate::{RoutedQuery, exact_relation};
 use maniac_route::protocol::{Answer, Refusal, Request};
+use maniac_translate::{RoutedQuery, Untranslatable, exact_relation};
 use parking_lot::Mutex;
 
 use super::profiles::Profiles;
@@ -84,15 +84,16 @@ impl Executor {
         }
         profiles.borrow_mut().advance(source, snapshot.version);
         let query = RoutedQuery::new(&request.query, &schema, &|definition| {
-            let table = snapshot.tables.position(&definition.name).map(|index| &snapshot.tables[index]);
+            let name = &definition.name;
+            let table = snapshot.tables.position(name).map(|index| &snapshot.tables[index]);
             let Some(table) = table.filter(|table| table.projection.is_none()) else {
-                return Err(format!("it reads {}, which the mirror leaves out or maps", definition.name));
+                return Err(Untranslatable(format!("it reads {name}, which the mirror leaves out or maps")));
             };
             let mut profiles = profiles.borrow_mut();
-            let columns = profiles.of(source, table, definition).map_err(|error| error.summary())?;
+            let columns = profiles.of(source, table, definition).map_err(|error| Untranslatable(error.summary()))?;
             Ok(exact_relation(&mirror.target.table(&table.name), table, definition, columns))
         });
-        let query = query.map_err(Refusal::Unsupported)?;
+        let query = query.map_err(|reason| Refusal::Unsupported(reason.0))?;
         Ok(PreparedQuery { empty: Answer { columns: query.columns(), cells: Vec::new(), waited }, query, snapshot })
     }
 }
@@ -106,13 +107,11 @@ impl PreparedQuery {
     /// Runs the query. SQLite decides whether a failure is also an error there.
     pub fn run(mut self, activity: Arc<Activity>) -> Result<Answer, Refusal> {
         let values = self.snapshot.query(&self.query.sql, activity).map_err(|error| {
-            error
-                .summary()
-                .trim_start_matches("Invalid Input Error: ")
-                .trim_start_matches("maniac: input: ")
-                .to_string()
-        });
-        let cells = values.and_then(|values| self.query.convert(values)).map_err(Refusal::Unsupported)?;
+            let summary = error.summary();
+            let reason = summary.trim_start_matches("Invalid Input Error: ").trim_start_matches("maniac: input: ");
+            Refusal::Unsupported(reason.into())
+        })?;
+        let cells = self.query.convert(values).map_err(|reason| Refusal::Unsupported(reason.0))?;
         Ok(Answer { cells, ..self.empty })
     }
 }

@@ -1,11 +1,11 @@
 //! Describes a mirror's table with the columns that it has in SQLite.
 
+use maniac_model::schema::{ColumnType, MirrorTable};
+use maniac_model::sql::ident;
 use maniac_sqlite_format::{Affinity, Generated, Table};
 
-use super::scope::{Column, Relation};
-use super::value::{Class, Value};
-use crate::schema::{ColumnType, MirrorTable};
-use crate::sql::ident;
+use crate::scope::{Column, Relation};
+use crate::value::{Class, Value};
 
 /// Describes an unmapped mirror table with the mirror's types, given its definition in SQLite.
 pub fn relation_of(table: &MirrorTable, definition: &Table) -> Relation {

@@ -1,14 +1,15 @@
 //! Translates operators, literals and subquery expressions (<https://sqlite.org/lang_expr.html>).
 
+use maniac_model::schema::{ColumnType, time};
+use maniac_model::source::Value as Constant;
+use maniac_model::sql::{Sql, literal, sql};
 use maniac_sqlite_format::{Affinity, Collation};
 use sqlite3_parser::ast::{Expr, LikeOperator, Literal, Operator, Select, UnaryOperator};
 
-use super::guard;
-use super::scope::{Role, Scope, unquote};
-use super::value::{Class, Outcome, Value, ascii_lower, choice, common_class, list};
-use crate::schema::{ColumnType, time};
-use crate::source::Value as Constant;
-use crate::sql::{Sql, literal, sql};
+use crate::error::{Outcome, Untranslatable};
+use crate::guard;
+use crate::scope::{Role, Scope, unquote};
+use crate::value::{Class, Value, ascii_lower, choice, common_class, list};
 
 impl Scope<'_> {
     pub fn value(&self, expression: &Expr<'_>) -> Outcome<Value> {
@@ -38,7 +39,7 @@ impl Scope<'_> {
     }
 
     fn translate(&self, expression: &Expr<'_>) -> Outcome<Value> {
-        let unsupported = || format!("it has no exact translation of {expression}");
+        let unsupported = || Untranslatable(format!("it has no exact translation of {expression}"));
         match expression {
             Expr::Literal(token) => Value::of_constant(constant(token).ok_or_else(unsupported)?),
             Expr::Variable(number) => {
@@ -99,8 +100,10 @@ impl Scope<'_> {
                     Ok(Value::new(Class::Boolean, sql!("{}", word == "true")))
                 }
                 // SQLite has accepted the name, as an outer column in an aggregate or as a string.
-                _ if self.is_exact() => Err(format!("it has no exact translation of this reference to {name}")),
-                _ => Err(format!("it reads the column {name}, which does not exist")),
+                _ if self.is_exact() => {
+                    Err(Untranslatable(format!("it has no exact translation of this reference to {name}")))
+                }
+                _ => Err(Untranslatable(format!("it reads the column {name}, which does not exist"))),
             }
         })
     }
@@ -253,7 +256,7 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
         ("/", Class::Numeric) => {
             let refusal = format!("it divides {}: cast an operand to REAL", class.describe());
             if !is_exact {
-                return Err(refusal);
+                return Err(Untranslatable(refusal));
             }
             let (real, flag) = (sql!("{x} / nullif({y}, 0)"), are_integers());
             let unknown = guard::unless(&sql!("{real} IS NOT NULL"), &refusal, &"NULL".into());
@@ -284,7 +287,7 @@ fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
             return Ok(Value { affinity: Some(Affinity::Numeric), ..value.number()? });
         }
         "TEXT" | "VARCHAR" => (Class::Text, value.text()?),
-        _ => return Err(format!("it has no exact translation of a cast to {type_name}")),
+        _ => return Err(Untranslatable(format!("it has no exact translation of a cast to {type_name}"))),
     };
     let affinity = value.is_exact.then_some(match class {
         Class::Integer => Affinity::Integer,

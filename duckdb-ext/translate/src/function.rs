@@ -1,14 +1,15 @@
 //! Translates calls of scalar, aggregate and window functions.
 
+use maniac_model::sql::{Joined, Sql, sql};
 use sqlite3_parser::ast::{Distinctness, Expr, FrameBound, FrameMode, FunctionTail, Over};
 
-use super::date_function::{DATE, format_time};
-use super::expression::unsigned;
-use super::guard;
-use super::order::Order;
-use super::scope::{Scope, unquote};
-use super::value::{Class, Outcome, Storage, Value, ascii_lower, ascii_upper, choice, common_class, list};
-use crate::sql::{Joined, Sql, sql};
+use crate::date_function::{DATE, format_time};
+use crate::error::{Outcome, Untranslatable};
+use crate::expression::unsigned;
+use crate::guard;
+use crate::order::Order;
+use crate::scope::{Scope, unquote};
+use crate::value::{Class, Storage, Value, ascii_lower, ascii_upper, choice, common_class, list};
 
 /// The window functions whose result depends on the order of rows that tie.
 const POSITIONAL: [&str; 5] = ["row_number", "lag", "lead", "first_value", "last_value"];
@@ -32,7 +33,7 @@ impl Scope<'_> {
         // The name reaches the translation only if `scalar` or `aggregate` lists it.
         let name = Sql::unchecked(unquote(name).to_ascii_lowercase());
         self.require_builtin(&name)?;
-        let unsupported = || format!("it has no exact translation of this call of {name}()");
+        let unsupported = || Untranslatable(format!("it has no exact translation of this call of {name}()"));
         let is_extreme = matches!(name.as_str(), "min" | "max") && arguments.len() == 1;
         let is_aggregate =
             is_extreme || ["count", "sum", "total", "avg", "group_concat", "string_agg"].contains(&name.as_str());

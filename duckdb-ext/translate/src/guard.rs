@@ -3,7 +3,7 @@
 //! Some translations are exact only for certain data. A check raises an error on other data, and
 //! the router then runs the query in SQLite.
 
-use crate::sql::{Sql, literal, sql};
+use maniac_model::sql::{Sql, literal, sql};
 
 /// The DuckDB function that returns its first argument, and fails unless the absolute value of that
 /// is below the second.

@@ -5,14 +5,14 @@ use sqlite3_parser::lexer::Scanner;
 use sqlite3_parser::lexer::sql::{Parser, Tokenizer};
 use sqlite3_parser::{Bump, FallibleIterator};
 
-use super::scope::{Relation, Role, Scope};
-use super::value::Outcome;
+use crate::error::{Outcome, Untranslatable};
+use crate::scope::{Relation, Role, Scope};
 
 /// Translates the SELECT or CREATE VIEW statement of a new scope.
 pub fn translate(scope: &Scope<'_>) -> Outcome<Relation> {
     let (arena, statement) = (Bump::new(), &with_offsets(scope.statement)?);
     let scope = Scope { statement, ..*scope };
-    match Parser::new(&arena, statement.as_bytes()).next().map_err(|error| error.to_string())? {
+    match Parser::new(&arena, statement.as_bytes()).next().map_err(|error| Untranslatable(error.to_string()))? {
         Some(Cmd::Stmt(Stmt::CreateView { columns, select, .. })) => scope.query(select, Role::Table)?.renamed(columns),
         Some(Cmd::Stmt(Stmt::Select(select))) => scope.query(select, Role::Outermost),
         _ => Err("its statement is not a query".into()),

@@ -1,14 +1,15 @@
 //! Translates a routed query, whose result must have exactly SQLite's values and storage classes.
 
+use maniac_model::schema::{ColumnProfile, ColumnType, MirrorTable, Representation};
+use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_route::protocol::{Cell, MAX_ROWS, Query};
 use maniac_sqlite_format::{Schema, Table};
 
-use super::scope::{Budget, Relation, Scope};
-use super::statement;
-use super::table::columns_of;
-use super::value::{Class, Outcome, Storage, Value};
-use crate::schema::{ColumnProfile, ColumnType, MirrorTable, Representation};
-use crate::sql::{Joined, Sql, ident, sql};
+use crate::error::{Outcome, Untranslatable};
+use crate::scope::{Budget, Relation, Scope};
+use crate::statement;
+use crate::table::columns_of;
+use crate::value::{Class, Storage, Value};
 
 /// A query for DuckDB, and the conversion of its result.
 pub struct RoutedQuery {
@@ -54,7 +55,7 @@ impl RoutedQuery {
     ///
     /// # Errors
     /// Returns the reason if the result is too large, or the storage class of a number is unknown.
-    pub fn convert(&self, values: Vec<crate::source::Value>) -> Outcome<Vec<Cell>> {
+    pub fn convert(&self, values: Vec<maniac_model::source::Value>) -> Outcome<Vec<Cell>> {
         let (mut cells, mut values) = (Vec::with_capacity(values.len()), values.into_iter().map(Cell::from));
         for is_mixed in self.mixed.iter().cycle() {
             let Some(cell) = values.next() else { break };
@@ -67,7 +68,7 @@ impl RoutedQuery {
             });
         }
         if cells.len() > MAX_ROWS * self.columns() {
-            Err(format!("its result has more than {MAX_ROWS} rows"))
+            Err(Untranslatable(format!("its result has more than {MAX_ROWS} rows")))
         } else {
             Ok(cells)
         }
@@ -95,7 +96,7 @@ impl Resolver<'_> {
         match (self.schema.table(name), view.and_then(|view| view.sql.as_ref())) {
             (Some(table), _) => (self.tables)(table),
             (None, Some(sql)) => self.translate(sql),
-            (None, None) => Err(format!("it reads {name}, which the mirror does not have")),
+            (None, None) => Err(Untranslatable(format!("it reads {name}, which the mirror does not have"))),
         }
     }
 }

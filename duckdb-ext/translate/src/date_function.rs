@@ -1,9 +1,10 @@
 //! Translates the date and time functions (<https://sqlite.org/lang_datefunc.html>).
 
-use super::guard;
-use super::value::{Class, Value};
-use crate::schema::{ColumnType, TimeFormat};
-use crate::sql::{Sql, literal, sql};
+use maniac_model::schema::{ColumnType, TimeFormat};
+use maniac_model::sql::{Sql, literal, sql};
+
+use crate::guard;
+use crate::value::{Class, Value};
 
 /// The times that both systems read alike from a text.
 const ISO_TIME: &str = r"'[1-9]\d{3}-\d\d-\d\d([ T]([01]\d|2[0-3]):\d\d(:\d\d(\.\d+)?Z?)?)?'";

@@ -7,7 +7,10 @@
 //! A view has the mirror's types. A routed query is *exact*: it has SQLite's values, and fails at
 //! run time wherever SQLite could answer differently. See docs/design/096-query-routing.md.
 
+#![warn(missing_docs)]
+
 mod date_function;
+mod error;
 mod expression;
 mod function;
 mod guard;
@@ -20,14 +23,14 @@ mod statement;
 mod table;
 mod value;
 
+pub use error::{Outcome, Untranslatable};
 pub use guard::RANGE_CHECK;
 pub use routed::{RoutedQuery, exact_relation};
 pub use scope::Relation;
 use scope::{Budget, Catalog, Column, Scope};
 pub use table::relation_of;
-use value::Outcome;
 
-use crate::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Sql, ident, sql};
 
 /// A translated view.
 pub struct Translation {
@@ -49,3 +52,6 @@ pub fn translate(name: &str, statement: &str, catalog: Catalog<'_>) -> Outcome<T
     let query = sql!("SELECT {} FROM {}", list.joined(", "), relation.sql);
     Ok(Translation { query, relation: Relation { sql: ident(name), ..relation } })
 }
+
+#[cfg(test)]
+mod tests;

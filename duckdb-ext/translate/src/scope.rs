@@ -2,13 +2,14 @@
 
 use std::cell::{Cell, RefCell};
 
+use maniac_model::sql::{Sql, sql};
 use maniac_route::protocol::Query;
 use sqlite3_parser::ast::{As, Expr, IndexedColumn, WindowDef};
 
-use super::guard;
-use super::order::Order;
-use super::value::{Class, Outcome, Value};
-use crate::sql::{Sql, sql};
+use crate::error::{Outcome, Untranslatable};
+use crate::guard;
+use crate::order::Order;
+use crate::value::{Class, Value};
 
 /// Limits that keep the translation of any statement within the stack, memory and time of a mirror.
 const MAX_DEPTH: usize = 100;
@@ -43,10 +44,10 @@ impl Column {
     pub fn readable(&self) -> Outcome<&Value> {
         let name = &self.name;
         match self.value.class {
-            Class::Missing => Err(format!("it reads the column {name}, which is not mirrored")),
-            Class::Inexact => {
-                Err(format!("the column {name} mixes types or formats, or has values that the mirror has altered"))
-            }
+            Class::Missing => Err(Untranslatable(format!("it reads the column {name}, which is not mirrored"))),
+            Class::Inexact => Err(Untranslatable(format!(
+                "the column {name} mixes types or formats, or has values that the mirror has altered"
+            ))),
             _ => Ok(&self.value),
         }
     }
@@ -59,19 +60,19 @@ impl Column {
 /// A table, view or subquery: the text that follows FROM, and its columns.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Relation {
-    pub(super) sql: Sql,
-    pub(super) columns: Vec<Column>,
+    pub(crate) sql: Sql,
+    pub(crate) columns: Vec<Column>,
     /// The order that a reader must still establish.
-    pub(super) order: Order,
+    pub(crate) order: Order,
 }
 
 impl Relation {
-    pub(super) fn new(sql: Sql, columns: Vec<Column>) -> Relation {
+    pub(crate) fn new(sql: Sql, columns: Vec<Column>) -> Relation {
         Relation { sql, columns, order: Order::default() }
     }
 
     /// Returns the rowid, if the relation is a table whose rowid is mirrored.
-    pub(super) fn rowid(&self) -> Option<&Sql> {
+    pub(crate) fn rowid(&self) -> Option<&Sql> {
         self.columns
             .iter()
             .find(|column| column.is_hidden && column.value.class == Class::Integer)
@@ -79,7 +80,7 @@ impl Relation {
     }
 
     /// Applies the column list of a view or a common table expression.
-    pub(super) fn renamed(mut self, names: Option<&[IndexedColumn<'_>]>) -> Outcome<Relation> {
+    pub(crate) fn renamed(mut self, names: Option<&[IndexedColumn<'_>]>) -> Outcome<Relation> {
         if names.is_some_and(|names| names.len() != self.columns.len()) {
             return Err("its column list does not match its query".into());
         }
@@ -213,7 +214,7 @@ impl<'a> Scope<'a> {
         let alias = self.aliases.iter().find(|(alias, _)| table.is_none() && alias.eq_ignore_ascii_case(name));
         match (found.next(), found.next(), alias) {
             (Some(column), None, _) => Some(self.read(column)),
-            (Some(_), Some(_), _) => Some(Err(format!("the column name {name} is ambiguous"))),
+            (Some(_), Some(_), _) => Some(Err(Untranslatable(format!("the column name {name} is ambiguous")))),
             (None, _, Some((_, expression))) => Some(Scope { aliases: &[], ..*self }.value(expression)),
             (None, _, None) => self.outer?.resolve(table, name),
         }

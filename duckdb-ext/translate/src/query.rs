@@ -1,21 +1,20 @@
 //! Translates SELECT statements (<https://sqlite.org/lang_select.html>).
 
+use maniac_model::sql::{Joined, Sql, sql};
 use maniac_route::protocol::InputOrder;
 use maniac_sqlite_format::{Affinity, Collation};
 use sqlite3_parser::ast::{
     CommonTableExpr, CompoundOperator, Distinctness, Expr, OneSelect, ResultColumn, Select, UnaryOperator,
 };
 
-use super::expression::unsigned;
-use super::order::{Order, OrderBy};
-use super::scope::{Aggregates, Column, Grouping, Relation, Role, Scope, alias_of, unquote};
-use super::value::{Class, Outcome, Storage, Value, list};
-use crate::sql::{Joined, Sql, SqlPart, sql};
+use crate::error::{Outcome, Untranslatable};
+use crate::expression::unsigned;
+use crate::order::{Order, OrderBy};
+use crate::scope::{Aggregates, Column, Grouping, Relation, Role, Scope, alias_of, unquote};
+use crate::value::{Class, Storage, Value, list};
 
 /// A limit that no result reaches, and that DuckDB accepts.
 const NO_LIMIT: u64 = 1 << 60;
-
-impl SqlPart for CompoundOperator {}
 
 impl Scope<'_> {
     /// Translates a query into a parenthesized one whose columns are `c0`, `c1` and so on.
@@ -28,7 +27,7 @@ impl Scope<'_> {
         let mut known: Vec<(String, Outcome<Relation>)> = Vec::new();
         for name in tables.iter().map(|table| unquote(table.tbl_name.0)) {
             let refusal = format!("it reads {name} before WITH has defined it");
-            known.push((name, Err(refusal)));
+            known.push((name, Err(Untranslatable(refusal))));
         }
         let scoped = |known: &[(String, Outcome<Relation>)], work: &dyn Fn(&Scope<'_>) -> Outcome<Relation>| {
             let find = |name: &str| known.iter().find(|(local, _)| local.eq_ignore_ascii_case(name));
@@ -262,7 +261,7 @@ fn number(results: &mut [Column]) -> Sql {
 /// With `keeps_order`, the result is sorted as SQLite usually returns it.
 fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation, keeps_order: bool) -> Outcome<Relation> {
     if left.columns.len() != right.columns.len() {
-        return Err(format!("the parts of its {operator} have different numbers of columns"));
+        return Err(Untranslatable(format!("the parts of its {operator} have different numbers of columns")));
     }
     let mut lists = [Vec::new(), Vec::new()];
     for (Column { value, .. }, other) in left.columns.iter_mut().zip(&right.columns) {
@@ -271,7 +270,7 @@ fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation, kee
             if operator != CompoundOperator::UnionAll
                 && part.collated(class, part.collation.as_ref())? != part.as_class(class)
             {
-                return Err(format!("it has no exact translation of {operator} under a collation"));
+                return Err(Untranslatable(format!("it has no exact translation of {operator} under a collation")));
             }
             list.push(sql!("{} AS {}", part.as_class(class), part.sql));
         }
@@ -284,7 +283,7 @@ fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation, kee
         {
             // The collation that SQLite applies to such a column depends on its query plan.
             if value.is_exact {
-                return Err(format!("the parts of its {operator} have different collations"));
+                return Err(Untranslatable(format!("the parts of its {operator} have different collations")));
             }
             value.class = Class::Unknown;
         } else {
@@ -301,6 +300,7 @@ fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation, kee
         left.columns.iter().for_each(|column| order.then_by(column.value.sql.clone(), false));
     }
     let [one, other] = lists.map(|list| list.iter().joined(", "));
+    let operator = Sql::unchecked(operator.to_string());
     let sql = sql!("SELECT {one} FROM ({}) {operator} SELECT {other} FROM ({})", left.sql, right.sql);
     Ok(Relation { sql, columns: left.columns, order })
 }
@@ -343,7 +343,9 @@ fn result_of(term: &Expr<'_>, results: &[Column], is_alias: impl Fn(&str) -> boo
         Expr::Id(name) => {
             let mut named = results.iter().filter(|result| result.is_named(&unquote(name.0)) && is_alias(&result.name));
             match (named.next(), named.next()) {
-                (_, Some(_)) => return Err(format!("it orders by {}, which names several results", name.0)),
+                (_, Some(_)) => {
+                    return Err(Untranslatable(format!("it orders by {}, which names several results", name.0)));
+                }
                 (result, None) => result,
             }
         }

@@ -1,11 +1,12 @@
 //! Translates FROM clauses.
 
+use maniac_model::sql::{Sql, sql};
 use maniac_sqlite_format::Collation;
 use sqlite3_parser::ast::{FromClause, JoinConstraint, JoinOperator, JoinType, JoinedSelectTable, SelectTable};
 
-use super::scope::{Column, Relation, Role, Scope, alias_of, unquote};
-use super::value::{Class, Outcome, Storage, Value};
-use crate::sql::{Sql, sql};
+use crate::error::{Outcome, Untranslatable};
+use crate::scope::{Column, Relation, Role, Scope, alias_of, unquote};
+use crate::value::{Class, Storage, Value};
 
 impl Scope<'_> {
     pub fn joins(&self, from: &FromClause<'_>) -> Outcome<Relation> {
@@ -65,7 +66,7 @@ impl Scope<'_> {
                 )
             }
             SelectTable::TableCall(name, ..) => {
-                return Err(format!("it reads {}(), which is no table of the mirror", name.name.0));
+                return Err(Untranslatable(format!("it reads {}(), which is no table of the mirror", name.name.0)));
             }
             SelectTable::Sub(from, None) => {
                 return self.budget.nested(|| self.joins(from), |relation| relation.sql.len());

@@ -1,11 +1,12 @@
 //! Translates ORDER BY and LIMIT.
 
+use maniac_model::sql::{Joined, Sql, sql};
 use maniac_route::protocol::InputOrder;
 use sqlite3_parser::ast::{Expr, NullsOrder, SortOrder, SortedColumn};
 
-use super::guard;
-use super::value::{Outcome, Value};
-use crate::sql::{Joined, Sql, sql};
+use crate::error::Outcome;
+use crate::guard;
+use crate::value::Value;
 
 pub type OrderBy<'a> = Option<&'a [SortedColumn<'a>]>;
 

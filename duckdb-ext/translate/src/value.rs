@@ -1,14 +1,12 @@
 //! Translated expressions, and the conversions between them (<https://sqlite.org/datatype3.html>).
 
+use maniac_model::schema::{ColumnType, TimeFormat};
+use maniac_model::source::Value as Constant;
+use maniac_model::sql::{Joined, Sql, literal, sql};
 use maniac_sqlite_format::{Affinity, Collation};
 
-use super::guard;
-use crate::schema::{ColumnType, TimeFormat};
-use crate::source::Value as Constant;
-use crate::sql::{Joined, Sql, literal, sql};
-
-/// A translation, or the reason why there is none.
-pub type Outcome<T> = Result<T, String>;
+use crate::error::{Outcome, Untranslatable};
+use crate::guard;
 
 const UPPER: &str = "'ABCDEFGHIJKLMNOPQRSTUVWXYZ'";
 const LOWER: &str = "'abcdefghijklmnopqrstuvwxyz'";
@@ -57,7 +55,7 @@ impl Class {
             _ if self.is_integer() && other.is_integer() => Ok(Class::Integer),
             _ if self.is_number() && other.is_number() => Ok(Class::Numeric),
             _ if self.is_text() && other.is_text() => Ok(Class::Text),
-            _ => Err(format!("it combines {} with {}", self.describe(), other.describe())),
+            _ => Err(Untranslatable(format!("it combines {} with {}", self.describe(), other.describe()))),
         }
     }
 
@@ -240,11 +238,13 @@ impl Value {
     pub fn collated(&self, class: Class, collation: Option<&Collation>) -> Outcome<Sql> {
         let sql = self.as_class(class);
         match (class, collation) {
-            (Class::Unknown | Class::Missing | Class::Inexact, _) => Err(format!("it compares {}", class.describe())),
+            (Class::Unknown | Class::Missing | Class::Inexact, _) => {
+                Err(Untranslatable(format!("it compares {}", class.describe())))
+            }
             (Class::Text, Some(Collation::NoCase)) => Ok(ascii_lower(&sql)),
             (Class::Text, Some(Collation::Rtrim)) => Ok(sql!("rtrim({sql}, ' ')")),
             (Class::Text | Class::Time(_), Some(Collation::Other(name))) => {
-                Err(format!("it uses the application's collation {name}"))
+                Err(Untranslatable(format!("it uses the application's collation {name}")))
             }
             _ => Ok(sql),
         }
@@ -329,7 +329,7 @@ impl Value {
     }
 
     fn require(&self, holds: bool, expected: &str) -> Outcome<()> {
-        holds.then_some(()).ok_or_else(|| format!("it uses {} as {expected}", self.class.describe()))
+        holds.then_some(()).ok_or_else(|| Untranslatable(format!("it uses {} as {expected}", self.class.describe())))
     }
 }
 
