@@ -1,6 +1,5 @@
 //! Runs a sink's maintenance on all tables of a mirror.
 
-use maniac_host::columns;
 use maniac_model::error::Result;
 use maniac_sink::{Continuity, MaintenanceRequest, StepReport};
 
@@ -16,7 +15,7 @@ pub fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result<Vec<St
     let Context { sink, state, options, .. } = applier.context();
     let mut shadows: Vec<String> =
         state.mapper.evolutions().iter().filter(|one| !one.is_view).map(Evolution::shadow_name).collect();
-    shadows.retain(|name| columns(sink.session(), &sink.target().catalog, &sink.target().schema, name).is_some());
+    shadows.retain(|name| sink.target().columns(sink.session(), name).is_some());
     let histories = [state.history_names(), backup::table_names(sink.connection())?].concat();
     sink.connection().with_continuity(|continuity| continuity.files().histories = histories.iter().cloned().collect());
     let others = [state.views.tables(), histories, shadows].concat();

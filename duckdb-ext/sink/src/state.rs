@@ -13,7 +13,7 @@ use std::time::Duration;
 use maniac_base::Version;
 
 use super::{Connection, MaintenanceSettings, Owner, Target};
-use maniac_host::{Session, TableWriter, Texts, columns};
+use maniac_host::{Session, TableWriter, Texts};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{
     COLUMNS_TABLE, CONFIG_TABLE, Cell, EVOLUTIONS_TABLE, MirrorColumn, MirrorTable, OnMismatch, STATE_TABLE, Selection,
@@ -85,7 +85,7 @@ impl VersionChange {
 /// Fails if a catalog or the state row cannot be read.
 pub fn find(session: &Session, target: &Target) -> Result<(bool, Option<State>)> {
     // This is much cheaper than listing the tables of all mirrors.
-    if !target.lake && columns(session, &target.catalog, &target.schema, STATE_TABLE).is_some() {
+    if !target.lake && target.columns(session, STATE_TABLE).is_some() {
         return Ok((true, Some(read(session, target)?)));
     }
     let in_schema = |column: &'static str| {
@@ -116,10 +116,10 @@ pub fn find(session: &Session, target: &Target) -> Result<(bool, Option<State>)>
 /// Fails if a lake's catalog cannot be read, which says nothing about the table.
 pub fn has_table(session: &Session, target: &Target, table: &str) -> Result<bool> {
     if !target.lake {
-        return Ok(columns(session, &target.catalog, &target.schema, table).is_some());
+        return Ok(target.columns(session, table).is_some());
     }
     let lake = literal(&target.catalog);
-    let is_found = || columns(session, &target.catalog, &target.schema, table).is_some();
+    let is_found = || target.columns(session, table).is_some();
     // The lookup reports no errors, so it is repeated between two that do.
     let probe = || session.value(&sql!("SELECT id::VARCHAR FROM ducklake_current_snapshot({lake})"));
     Ok(is_found() || probe().map(|_| is_found())? || probe().map(|_| false)?)

@@ -123,6 +123,11 @@ impl Target {
         sql!("{}.{}", self.schema_name(), ident(name))
     }
 
+    /// Returns the [columns](maniac_host::columns) of a table, or `None` if it is missing.
+    pub fn columns(&self, session: &Session, table: &str) -> Option<Vec<(String, Option<ColumnType>)>> {
+        maniac_host::columns(session, &self.catalog, &self.schema, table)
+    }
+
     /// Returns the name by which a view definition should refer to a table.
     ///
     /// The database is omitted, because its file may later be attached under another name, unless

@@ -8,7 +8,7 @@ use super::key_filter::KeyFilter;
 use super::netting::{Net, NetTable};
 use super::rows_job::{fitted, register_rows};
 use crate::{Connection, Locators};
-use maniac_host::{Session, TableWriter, columns};
+use maniac_host::{Session, TableWriter};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, ColumnType, Fitted, MirrorTable, Tables, typed_literal};
 use maniac_model::source::{Row, Value};
@@ -211,7 +211,7 @@ pub(crate) fn delete_by(
 
 /// Returns true if the table exists with the expected column names and types.
 pub(crate) fn is_intact(Connection { session, target, .. }: &Connection, table: &MirrorTable) -> bool {
-    let found = columns(session, &target.catalog, &target.schema, &table.name).unwrap_or_default();
+    let found = target.columns(session, &table.name).unwrap_or_default();
     let expected = table.output_columns().into_iter().map(|(name, data_type)| (name, data_type.parse().ok()));
     found.iter().map(|(name, column_type)| (name.as_str(), *column_type)).eq(expected)
 }

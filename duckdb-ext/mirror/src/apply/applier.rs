@@ -360,7 +360,8 @@ impl Applier {
         }
         // The first attempt consumes these net changes. A retry computes them again.
         let mut rows = commits.iter().all(|commit| commit.schema.is_none()).then(|| net(commits));
-        match batch::prepare(&mut self.context(), commits, rows.as_deref().unwrap_or_default())? {
+        let netted = rows.as_deref().unwrap_or_default();
+        match batch::prepare(&mut *self.sink, &mut self.state, &self.rejects, commits, netted)? {
             Prepared::Ready => {}
             Prepared::Written(rows) => {
                 self.state.version = version;
@@ -475,7 +476,7 @@ impl Applier {
     /// Repairs the drift that the sink reports, and returns the number of recreated tables.
     pub(crate) fn repair_drift(&mut self) -> Result<u64> {
         self.reconcile()?;
-        let drift = repair::find_drift(&mut self.context())?;
+        let drift = repair::find_drift(&mut *self.sink, &self.state, &self.rejects)?;
         if drift.is_empty() {
             return Ok(0);
         }

@@ -3,10 +3,9 @@
 use std::collections::HashSet;
 
 use maniac_base::Version;
-use maniac_host::columns;
 use maniac_model::error::Result;
-use maniac_model::schema::plan;
 use maniac_model::schema::{MirrorTable, OnMismatch, Step, Tables};
+use maniac_model::schema::{Selection, plan};
 use maniac_model::source::{Commit, SourceTable, TableChange, Value};
 use maniac_sink::netting::{NetTable, Nets};
 use maniac_sink::state::VersionChange;
@@ -15,10 +14,11 @@ use maniac_sink::{Batch, Connection, Prepared, Sink, versions};
 
 use crate::apply::context::Context;
 use crate::apply::recovery::Recovery;
+use crate::apply::state::MirrorState;
 use crate::apply::{history, history_batch, loader, remap};
 use crate::load::copy::widen;
 use crate::load::expressions::bind;
-use crate::load::rejects::Resolution;
+use crate::load::rejects::{Rejects, Resolution};
 use crate::load::stats::WriteStats;
 use crate::load::transform::transform;
 use crate::load::whole_rows::complete;
@@ -45,26 +45,28 @@ impl<'c> RowPlan<'c> {
 }
 
 /// Lets the sink prepare for a batch before its transaction. The sink may write the batch itself.
-pub fn prepare(cx: &mut Context, commits: &[Commit], rows: &[(String, NetTable)]) -> Result<Prepared> {
-    cx.state.views.add_indexes(cx.sink.connection());
+pub fn prepare(
+    sink: &mut dyn Sink,
+    state: &mut MirrorState,
+    rejects: &Rejects,
+    commits: &[Commit],
+    rows: &[(String, NetTable)],
+) -> Result<Prepared> {
+    state.views.add_indexes(sink.connection());
     let view_lookups = |table: &MirrorTable| {
         let others = rows.iter().filter(|(source, _)| *source != table.source);
-        let others =
-            others.filter_map(|(source, net)| Some((&cx.state.tables[cx.state.tables.position(source)?], net)));
-        others
-            .filter(|(other, _)| cx.state.views.joins_by_key(&other.name, table))
-            .map(|(_, net)| net.changes.len())
-            .sum()
+        let others = others.filter_map(|(source, net)| Some((&state.tables[state.tables.position(source)?], net)));
+        others.filter(|(other, _)| state.views.joins_by_key(&other.name, table)).map(|(_, net)| net.changes.len()).sum()
     };
-    let has_side_effects = |table: &str| cx.rejects.may_have(table) || cx.state.views.reads(table);
+    let has_side_effects = |table: &str| rejects.may_have(table) || state.views.reads(table);
     let batch = Batch {
         commits,
         rows,
-        tables: &cx.state.tables,
+        tables: &state.tables,
         has_side_effects: &has_side_effects,
         view_lookups: &view_lookups,
     };
-    cx.sink.prepare(&batch)
+    sink.prepare(&batch)
 }
 
 /// Writes a batch in the current transaction. `rows` are its net changes, if already computed.
@@ -80,10 +82,9 @@ pub fn write(
     let mut stats = WriteStats::default();
     let batches_histories = cx.state.mapper.has_histories() && history_batch::is_regular(cx.state, commits);
     cx.sink.check_owner()?;
-    let Connection { session, target, .. } = cx.sink.connection();
     let changes = commits.iter().flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
     for table in changes.filter_map(|change| change.after.as_ref()) {
-        cx.source_views.drop_conflicting_view(session, target, &table.name)?;
+        cx.source_views.drop_conflicting_view(cx.sink.connection(), &table.name)?;
     }
     let RowPlan { rows: mut netted, unfollowed, copies, altered } = match rows {
         Some(rows) => RowPlan::rows(commits, rows),
@@ -97,7 +98,7 @@ pub fn write(
     let mut indexes: Vec<usize> = copies.iter().filter_map(|source| cx.state.tables.position(source)).collect();
     indexes.sort_unstable();
     for index in indexes {
-        narrow_columns(cx, index, commits, at)?;
+        narrow_columns(cx.sink.connection(), cx.state, cx.options.on_mismatch, index, commits, at)?;
         stats += loader::load(cx, index, at, &|_| {})?;
     }
     let mut copied = copies;
@@ -110,53 +111,46 @@ pub fn write(
     for (name, mut changes) in netted {
         // The table is not mirrored, or has stopped.
         let Some(index) = cx.state.tables.position(&name) else { continue };
-        let has_history_rows = batches_histories && history_batch::record(cx, index, commits)?;
+        let has_history_rows = batches_histories
+            && history_batch::record(cx.sink, cx.state, cx.rejects, cx.options.on_mismatch, index, commits)?;
+        let is_unfollowed = unfollowed.contains(name.as_str());
         // Rows are written by column position, so a table that another client has altered must be
         // reloaded.
-        let has_drifted = recovery.has_drifted(&cx.state.tables[index].source)
-            || !unfollowed.contains(name.as_str()) && !cx.sink.is_intact(&cx.state.tables[index]);
+        let table = &cx.state.tables[index];
+        let has_drifted = recovery.has_drifted(&table.source) || !is_unfollowed && !cx.sink.is_intact(table);
         // A table is `unfollowed` if its changes have a NULL key or cost more to apply than a
         // reload.
-        let needs_reload = narrow_columns(cx, index, commits, at)?
-            || unfollowed.contains(name.as_str())
+        let needs_reload = narrow_columns(cx.sink.connection(), cx.state, cx.options.on_mismatch, index, commits, at)?
+            || is_unfollowed
             || !has_drifted
                 && cx.sink.is_bloated(&cx.state.tables[index], &changes)?
-                && !records::copy_in_background(cx, index)?;
+                && !records::copy_in_background(cx.sink, cx.state, index)?;
         let outcome = match needs_reload || has_drifted {
             true => Outcome::Diverged,
             false => write_rows(cx, index, &mut changes, at, keeps_schema, &mut stats)?,
         };
-        match outcome {
-            Outcome::Applied => {
-                stats.rows += changes.changes.len() as u64;
-                if cx.state.tables[index].history().is_some() && !has_history_rows {
-                    let keys: Vec<&[Value]> = changes.changes.iter().map(|(key, _)| key.as_slice()).collect();
-                    history::record(cx, index, at, Some(&keys))?;
-                }
+        if outcome == Outcome::Applied {
+            stats.rows += changes.changes.len() as u64;
+            if cx.state.tables[index].history().is_some() && !has_history_rows {
+                let keys: Vec<&[Value]> = changes.changes.iter().map(|(key, _)| key.as_slice()).collect();
+                history::record(cx.sink, cx.state, index, at, Some(&keys))?;
             }
-            outcome => {
-                let has_valid_rows = needs_reload || outcome != Outcome::Diverged;
-                cx.sink.drop_table(&cx.state.tables[index].name, has_valid_rows)?;
-                match outcome {
-                    Outcome::Mismatches(columns) => {
-                        stats.widened += columns.len() as u64;
-                        let table = cx.state.tables.table(index);
-                        let Connection { session, target, .. } = cx.sink.connection();
-                        widen(target, cx.source, at, table, &columns, cx.options.on_mismatch)?;
-                        bind(session, target, table)?;
-                    }
-                    _ if needs_reload => {}
-                    _ => {
-                        tracing::warn!(table = name, "the table has drifted from its source");
-                        stats.repaired += 1;
-                    }
-                }
-                stats += loader::load(cx, index, at, &|_| {})?;
-                copied.insert(name);
-            }
+            continue;
         }
+        let has_valid_rows = needs_reload || outcome != Outcome::Diverged;
+        cx.sink.drop_table(&cx.state.tables[index].name, has_valid_rows)?;
+        if let Outcome::Mismatches(columns) = outcome {
+            stats.widened += columns.len() as u64;
+            let Connection { session, target, .. } = cx.sink.connection();
+            widen(session, target, cx.source, at, cx.state.tables.table(index), &columns, cx.options.on_mismatch)?;
+        } else if !needs_reload {
+            tracing::warn!(table = name, "the table has drifted from its source");
+            stats.repaired += 1;
+        }
+        stats += loader::load(cx, index, at, &|_| {})?;
+        copied.insert(name);
     }
-    history::close_dropped(cx, &before, &mapper, at)?;
+    history::close_dropped(cx.sink.connection(), cx.state, &before, &mapper, at)?;
     let reshaped = cx.state.tables.unlike(&before).next().is_some() || before.unlike(&cx.state.tables).next().is_some();
     let remade = cx.state.views.finish(&mut *cx.sink, &cx.state.tables, reshaped, at)?;
     stats.altered = altered || remade || !copied.is_empty() || !cx.state.mapper.is_unchanged_since(&mapper);
@@ -171,14 +165,23 @@ pub fn write(
 }
 
 /// Narrows the columns that no longer need a wider type. Returns true if the table needs a reload.
-fn narrow_columns(cx: &mut Context, index: usize, commits: &[Commit], at: Version) -> Result<bool> {
+fn narrow_columns(
+    Connection { session, target, source, .. }: &Connection,
+    state: &mut MirrorState,
+    on_mismatch: OnMismatch,
+    index: usize,
+    commits: &[Commit],
+    at: Version,
+) -> Result<bool> {
     let mut has_narrowed = false;
-    if matches!(cx.options.on_mismatch, OnMismatch::Widen | OnMismatch::Round) {
+    if matches!(on_mismatch, OnMismatch::Widen | OnMismatch::Round) {
         // A wider numeric type is harmless unless it has stopped a view, and a history may need it.
-        let of_any_type = cx.state.views.has_stopped() && cx.state.tables[index].history().is_none();
-        for column in narrow::candidates(&cx.state.tables[index], commits, of_any_type) {
-            let Some(narrow) = narrow::narrowed(cx.source, at, &cx.state.tables[index], column)? else { continue };
-            let (Connection { session, target, .. }, table) = (cx.sink.connection(), cx.state.tables.table(index));
+        let of_any_type = state.views.has_stopped() && state.tables[index].history().is_none();
+        for column in narrow::candidates(&state.tables[index], commits, of_any_type) {
+            let Some(narrow) = narrow::narrowed(&**source, at, &state.tables[index], column)? else {
+                continue;
+            };
+            let table = state.tables.table(index);
             table.columns[column] = narrow;
             bind(session, target, table)?;
             has_narrowed = true;
@@ -199,8 +202,8 @@ fn write_rows(
     let (table, on_mismatch) = (&cx.state.tables[index], cx.options.on_mismatch);
     complete(cx.source, table, cx.sink.is_composite(&table.name), changes, at)?;
     cx.sink.choose_storage(table, changes)?;
-    let Connection { session, target, .. } = cx.sink.connection();
-    let (rounded, rejected) = match cx.rejects.resolve_mismatches(session, target, table, changes, on_mismatch, at)? {
+    let connection @ Connection { session, .. } = cx.sink.connection();
+    let (rounded, rejected) = match cx.rejects.resolve_mismatches(connection, table, changes, on_mismatch, at)? {
         Resolution::Widen(columns) => return Ok(Outcome::Mismatches(columns)),
         Resolution::Fitting { rounded, rejected } => (rounded, rejected),
     };
@@ -212,9 +215,9 @@ fn write_rows(
     let known =
         for_views.then(|| changed_rows::register(session, cx.source, table, changes, cx.state.version)).flatten();
     if known.is_none() {
-        cx.state.views.before_write(cx.sink.connection(), table, changes)?;
+        cx.state.views.before_write(connection, table, changes)?;
     }
-    let mapped = transform(session, target, table, cx.rejects, changes, on_mismatch, at)?;
+    let mapped = transform(connection, table, cx.rejects, changes, on_mismatch, at)?;
     stats.failed += mapped.as_ref().map_or(0, |(_, failed)| *failed);
     let outcome = cx.sink.write(table, changes).map_err(|error| error.of_rows(&table.source))?;
     if outcome == Outcome::Applied {
@@ -235,12 +238,12 @@ fn apply_schema_changes<'c>(cx: &mut Context, commits: &'c [Commit], recovery: &
     let (mut nets, mut unfollowed) = (Nets::default(), HashSet::new());
     let (mut copies, mut altered) = (HashSet::new(), false);
     for commit in commits {
-        let mut changes = selected_changes(cx, commit.schema.as_deref().unwrap_or_default());
-        records::end_for_renamed_tables(cx, &changes)?;
+        let mut changes = selected_changes(&cx.options.selection, commit.schema.as_deref().unwrap_or_default());
+        records::end_for_renamed_tables(cx.sink, cx.state, cx.rejects, &changes)?;
         let successors = remap::follow_migration(cx, &mut changes, commit.version)?;
         let before = successors.iter().any(|(old, new)| old != new).then(|| cx.state.tables.clone());
-        let mapped = remap::map_changes(cx, &mut changes, recovery.failed_mappings())?;
-        reserve_existing_names(cx, &changes);
+        let mapped = remap::map_changes(cx.sink, cx.state, cx.rejects, &mut changes, recovery.failed_mappings())?;
+        reserve_existing_names(cx.sink.connection(), &mut cx.state.tables, &changes);
         // The rejects table contains table and column names, which a reload brings up to date.
         let rejects = &cx.rejects;
         let sink = &cx.sink;
@@ -255,8 +258,8 @@ fn apply_schema_changes<'c>(cx: &mut Context, commits: &'c [Commit], recovery: &
             unfollowed.remove(before);
         }
         altered |= !steps.is_empty();
-        steps.iter().try_for_each(|step| apply_step(cx, step))?;
-        before.map_or(Ok(()), |before| remap::record_renames(cx, &before, successors))?;
+        steps.iter().try_for_each(|step| apply_step(cx.sink, cx.state, cx.rejects, step))?;
+        before.map_or(Ok(()), |before| remap::record_renames(cx.sink, cx.state, &before, successors))?;
         let is_copied = |name: &str| copies.contains(&name.to_ascii_lowercase());
         commit.tables.iter().filter(|changes| !is_copied(&changes.table)).for_each(|changes| nets.add(changes));
         unfollowed.extend(commit.unfollowed().map(String::as_str).filter(|name| !is_copied(name)));
@@ -265,32 +268,31 @@ fn apply_schema_changes<'c>(cx: &mut Context, commits: &'c [Commit], recovery: &
 }
 
 /// Prevents new or renamed tables from taking the name of an existing object, such as a history.
-fn reserve_existing_names(cx: &mut Context, changes: &[TableChange]) {
-    let Connection { session, target, .. } = cx.sink.connection();
+fn reserve_existing_names(connection: &Connection, tables: &mut Tables, changes: &[TableChange]) {
+    let Connection { session, target, .. } = connection;
     let has_new_name = |change: &&TableChange| change.before.as_ref() != change.after.as_ref().map(|after| &after.name);
     for SourceTable { name, .. } in changes.iter().filter(has_new_name).filter_map(|change| change.after.as_ref()) {
-        if cx.state.tables.names().is_free(name) && columns(session, &target.catalog, &target.schema, name).is_some() {
-            cx.state.tables.names().keep(name);
+        if tables.names().is_free(name) && target.columns(session, name).is_some() {
+            tables.names().keep(name);
         }
     }
 }
 
 /// Treats a table whose new name is outside the selection as dropped.
-fn selected_changes(cx: &Context, changes: &[TableChange]) -> Vec<TableChange> {
+fn selected_changes(selection: &Selection, changes: &[TableChange]) -> Vec<TableChange> {
     let selected = |change: &TableChange| {
-        let after = change.after.clone().filter(|table| cx.options.selection.has(&table.name));
+        let after = change.after.clone().filter(|table| selection.has(&table.name));
         TableChange { before: change.before.clone(), after }
     };
     changes.iter().map(selected).collect()
 }
 
-fn apply_step(cx: &mut Context, step: &Step) -> Result<()> {
-    step.changed().into_iter().for_each(|table| cx.state.views.table_reloaded(table));
+fn apply_step(sink: &mut dyn Sink, state: &mut MirrorState, rejects: &Rejects, step: &Step) -> Result<()> {
+    step.changed().into_iter().for_each(|table| state.views.table_reloaded(table));
     if let Step::Drop { table } = step {
-        let Connection { session, target, .. } = cx.sink.connection();
-        cx.rejects.delete(session, target, table)?;
+        rejects.delete(sink.connection(), table)?;
     }
-    cx.sink.alter(step)
+    sink.alter(step)
 }
 
 /// Returns the source names of the batch's tables that another client has dropped or altered.

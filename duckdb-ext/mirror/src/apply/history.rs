@@ -14,15 +14,14 @@
 //! several commits.
 
 use maniac_base::Version;
-use maniac_host::columns;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{History, MirrorColumn, MirrorTable, Step, Tables};
 use maniac_model::source::{Value, now_ms};
 use maniac_model::sql::{Joined, Sql, ident, sql};
-use maniac_sink::{Connection, Target, delta, state, upsert};
+use maniac_sink::{Connection, Sink, Target, delta, state, upsert};
 
-use crate::apply::context::Context;
 use crate::apply::mapper::Mapper;
+use crate::apply::state::MirrorState;
 
 const VERSION_COLUMNS: [(&str, &str); 5] = [
     ("valid_from", "TIMESTAMP"),
@@ -55,23 +54,29 @@ pub fn repeats_values(table: &MirrorTable) -> Sql {
 
 /// Brings a table's history, if it has one, to the version `at`. `changed` lists the keys whose
 /// rows may have changed; `None` compares all rows.
-pub fn record(cx: &mut Context, index: usize, at: Version, changed: Option<&[&[Value]]>) -> Result<()> {
-    let table = cx.state.tables[index].clone();
+pub fn record(
+    sink: &mut dyn Sink,
+    state: &mut MirrorState,
+    index: usize,
+    at: Version,
+    changed: Option<&[&[Value]]>,
+) -> Result<()> {
+    let table = state.tables[index].clone();
     let Some(kept @ History { name, has_versions }) = table.history() else { return Ok(()) };
     let (ended, _) = end_of(kept);
-    let Connection { session, target, .. } = cx.sink.connection();
+    let Connection { session, target, .. } = sink.connection();
     // Another client may have dropped the history.
-    let exists = columns(session, &target.catalog, &target.schema, name).is_some();
-    if exists && at.0 < cx.state.mapper.histories_at() {
+    let exists = target.columns(session, name).is_some();
+    if exists && at.0 < state.mapper.histories_at() {
         return Ok(());
     }
     let changed = changed.filter(|_| exists);
-    cx.sink.choose_view_storage(table.has_floats())?;
+    sink.choose_view_storage(table.has_floats())?;
     if changed.is_none() {
-        rename_keys(cx, &table, name)?;
-        create_or_alter(cx, &table, kept)?;
+        rename_keys(sink, &table, name)?;
+        create_or_alter(sink.connection(), &state.tables, &table, kept)?;
     }
-    let Connection { session, target, .. } = cx.sink.connection();
+    let Connection { session, target, .. } = sink.connection();
     let (now, history) = (target.table(&table.name), target.table(name));
     let projected = delta::columns_of(&table);
     let keys = table.key_list();
@@ -92,7 +97,8 @@ pub fn record(cx: &mut Context, index: usize, at: Version, changed: Option<&[&[V
             })
         })?,
     };
-    let (same, repeats, time) = (has_same_key(&table), repeats_values(&table), time_of(cx, at)?);
+    let (same, repeats, time) =
+        (has_same_key(&table), repeats_values(&table), time_of(sink.connection(), &state.mapper, at)?);
     let new = sql!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");
     let statements = match has_versions {
         true => vec![
@@ -118,77 +124,81 @@ pub fn record(cx: &mut Context, index: usize, at: Version, changed: Option<&[&[V
     };
     let write = || statements.iter().try_for_each(|statement| session.run(statement).map(drop));
     match changed {
-        Some(keys) => cx.state.views.around_history(cx.sink.connection(), &table, keys, write)?,
-        None => write().map(|()| cx.state.views.history_reloaded(name))?,
+        Some(keys) => state.views.around_history(sink.connection(), &table, keys, write)?,
+        None => write().map(|()| state.views.history_reloaded(name))?,
     }
     // The value that kept a column VARCHAR may have been overwritten just now.
     if changed.is_none() && !has_versions {
-        create_or_alter(cx, &table, kept)?;
+        create_or_alter(sink.connection(), &state.tables, &table, kept)?;
     }
-    cx.sink.choose_view_storage(false)
+    sink.choose_view_storage(false)
 }
 
 /// Closes the current history rows of dropped tables. `before` and `mapper` are the earlier state.
-pub fn close_dropped(cx: &Context, before: &Tables, mapper: &Mapper, at: Version) -> Result<()> {
+pub fn close_dropped(
+    connection: &Connection,
+    state: &MirrorState,
+    before: &Tables,
+    mapper: &Mapper,
+    at: Version,
+) -> Result<()> {
     let has_stopped =
-        |name: &String| cx.state.mapper.stopped().values().any(|stopped| stopped.table.as_ref() == Some(name));
-    let gone = before.unlike(&cx.state.tables).filter(|table| cx.state.tables.position(&table.source).is_none());
+        |name: &String| state.mapper.stopped().values().any(|stopped| stopped.table.as_ref() == Some(name));
+    let gone = before.unlike(&state.tables).filter(|table| state.tables.position(&table.source).is_none());
     let gone = gone
         .filter(|table| !has_stopped(&table.name))
         .filter_map(|table| mapper.mappings().get(&table.source)?.history().ok()?);
     let stopped = mapper.stopped().iter().filter(|(_, stopped)| !stopped.table.as_ref().is_none_or(has_stopped));
     let stopped = stopped.filter_map(|(source, _)| mapper.mappings().get(source)?.history().ok()?);
     // The history continues if its table was only renamed.
-    let mut ended = gone.chain(stopped).filter(|history| !cx.state.history_names().contains(&history.name));
-    ended.try_for_each(|history| close_rows(cx, &history, at))
+    let mut ended = gone.chain(stopped).filter(|history| !state.history_names().contains(&history.name));
+    ended.try_for_each(|history| close_rows(connection, &state.mapper, &history, at))
 }
 
 /// Moves the changes after `common`, which a restored store no longer has, to the version `at`.
 /// Their rows keep their times, and are valid at no version.
-pub fn abandon_versions(cx: &mut Context, common: Version, at: Version) -> Result<()> {
-    cx.state.mapper.set_history_start(0, now_ms());
-    cx.sink.choose_view_storage(true)?;
-    let Connection { session, target, .. } = cx.sink.connection();
-    for History { name, has_versions } in
-        cx.state.mapper.mappings().iter().filter_map(|(_, mapping)| mapping.history().ok()?)
-    {
+pub fn abandon_versions(sink: &mut dyn Sink, mapper: &mut Mapper, common: Version, at: Version) -> Result<()> {
+    mapper.set_history_start(0, now_ms());
+    sink.choose_view_storage(true)?;
+    let Connection { session, target, .. } = sink.connection();
+    for History { name, has_versions } in mapper.mappings().iter().filter_map(|(_, mapping)| mapping.history().ok()?) {
         let versions: &[_] = if has_versions { &["from_version", "to_version"] } else { &["deleted_version"] };
-        for column in versions.iter().filter(|_| columns(session, &target.catalog, &target.schema, &name).is_some()) {
+        for column in versions.iter().filter(|_| target.columns(session, &name).is_some()) {
             session.run(&sql!("UPDATE {} SET {column} = {at} WHERE {column} > {common}", target.table(&name)))?;
         }
     }
-    cx.sink.choose_view_storage(false)
+    sink.choose_view_storage(false)
 }
 
-fn close_rows(cx: &Context, history: &History, at: Version) -> Result<()> {
+fn close_rows(connection: &Connection, mapper: &Mapper, history: &History, at: Version) -> Result<()> {
     let (name, (ended, version)) = (&history.name, end_of(history));
-    let Connection { session, target, .. } = cx.sink.connection();
-    if columns(session, &target.catalog, &target.schema, name).is_none() {
+    let Connection { session, target, .. } = connection;
+    if target.columns(session, name).is_none() {
         return Ok(());
     }
     session
         .run(&sql!(
             "UPDATE {} SET {ended} = {}, {version} = {at} WHERE {ended} IS NULL",
             target.table(name),
-            time_of(cx, at)?
+            time_of(connection, mapper, at)?
         ))
         .map(drop)
 }
 
 /// Returns the commit time of a version. It is the current time for the version that a branch
 /// starts from, and for a head that is older than the retention.
-fn time_of(cx: &Context, at: Version) -> Result<Sql> {
-    let time = match cx.source.pending(Version(at.0.saturating_sub(1)), 1) {
+fn time_of(connection: &Connection, mapper: &Mapper, at: Version) -> Result<Sql> {
+    let time = match connection.source.pending(Version(at.0.saturating_sub(1)), 1) {
         Err(Error::HistoryPruned(_)) => None,
         pending => pending?.1,
     };
-    Ok(sql!("make_timestamp({})", time.unwrap_or_else(now_ms).max(cx.state.mapper.resynced_ms()).saturating_mul(1000)))
+    Ok(sql!("make_timestamp({})", time.unwrap_or_else(now_ms).max(mapper.resynced_ms()).saturating_mul(1000)))
 }
 
 /// Renames a history's key columns to the names that they now have in the table.
-fn rename_keys(cx: &mut Context, table: &MirrorTable, history: &str) -> Result<()> {
-    let Connection { session, target, .. } = cx.sink.connection();
-    let Some(found) = columns(session, &target.catalog, &target.schema, history) else { return Ok(()) };
+fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &str) -> Result<()> {
+    let Connection { session, target, .. } = sink.connection();
+    let Some(found) = target.columns(session, history) else { return Ok(()) };
     let has = |name: &str| found.iter().any(|(column, _)| column.eq_ignore_ascii_case(name));
     let keys = |table: &MirrorTable| table.key_columns().map(|column| column.name.clone()).collect::<Vec<_>>();
     if keys(table).iter().all(|key| has(key)) {
@@ -201,16 +211,16 @@ fn rename_keys(cx: &mut Context, table: &MirrorTable, history: &str) -> Result<(
     let is_gone = |name: &str| table.output_columns().iter().all(|(column, _)| !column.eq_ignore_ascii_case(name));
     let renamed = former.into_iter().zip(keys(table)).filter(|(from, to)| has(from) && is_gone(from) && !has(to));
     for (from, to) in renamed {
-        cx.sink.alter(&Step::RenameColumn { table: history.to_string(), from, to })?;
+        sink.alter(&Step::RenameColumn { table: history.to_string(), from, to })?;
     }
     Ok(())
 }
 
 /// Creates a history table, or gives the existing one the columns and types of the mapped table.
-fn create_or_alter(cx: &Context, table: &MirrorTable, history: &History) -> Result<()> {
+fn create_or_alter(connection: &Connection, tables: &Tables, table: &MirrorTable, history: &History) -> Result<()> {
     let name = &history.name;
     let own_columns: &[_] = if history.has_versions { &VERSION_COLUMNS } else { &SOFT_DELETE_COLUMNS };
-    let Connection { session, target, .. } = cx.sink.connection();
+    let Connection { session, target, .. } = connection;
     let mapping_error =
         |message| Error::Mapping { table: table.source.clone(), key: history.key().to_string(), message };
     let is_taken = |other: &MirrorTable| {
@@ -219,14 +229,14 @@ fn create_or_alter(cx: &Context, table: &MirrorTable, history: &History) -> Resu
     };
     let qualified = target.table(name);
     let projected = table.output_columns();
-    if cx.state.tables.iter().any(|other| is_taken(other)) {
+    if tables.iter().any(|other| is_taken(other)) {
         return Err(mapping_error(format!("the mirror has a table {name} already: choose another name")));
     }
     let own = |column: &str| own_columns.iter().any(|(own, _)| own.eq_ignore_ascii_case(column));
     if let Some((column, _)) = projected.iter().find(|(column, _)| own(column)) {
         return Err(mapping_error(format!("{name} has a column {column} of its own: rename the table's")));
     }
-    if columns(session, &target.catalog, &target.schema, name).is_none() {
+    if target.columns(session, name).is_none() {
         let own = own_columns.iter().map(|(name, data_type)| sql!("{name} {data_type}"));
         let columns = projected.iter().map(|(name, data_type)| sql!("{} {data_type}", ident(name))).chain(own);
         return session.run(&sql!("CREATE TABLE {qualified} ({})", columns.joined(", "))).map(drop);
@@ -278,12 +288,12 @@ fn create_or_alter(cx: &Context, table: &MirrorTable, history: &History) -> Resu
 
 /// Copies a history from another mirror. `earlier` has its key columns and the version of an
 /// earlier copy; then only the keys that have changed since are copied.
-pub fn copy_from(cx: &mut Context, from: &Target, history: &History, earlier: Option<(Sql, u64)>) -> Result<()> {
-    cx.sink.choose_view_storage(true)?;
-    let Connection { session, target, .. } = cx.sink.connection();
-    cx.sink.connection().with_continuity(|continuity| continuity.files().histories.insert(history.name.clone()));
+pub fn copy_from(sink: &mut dyn Sink, from: &Target, history: &History, earlier: Option<(Sql, u64)>) -> Result<()> {
+    sink.choose_view_storage(true)?;
+    let Connection { session, target, .. } = sink.connection();
+    sink.connection().with_continuity(|continuity| continuity.files().histories.insert(history.name.clone()));
     let (original, copy) = (from.table(&history.name), target.table(&history.name));
-    let shape = |of: &Target| columns(session, &of.catalog, &of.schema, &history.name);
+    let shape = |of: &Target| of.columns(session, &history.name);
     let statements = match earlier.filter(|_| shape(from) == shape(target)) {
         None => vec![sql!("CREATE OR REPLACE TABLE {copy} AS FROM {original}")],
         Some((keys, since)) => {
@@ -304,5 +314,5 @@ pub fn copy_from(cx: &mut Context, from: &Target, history: &History, earlier: Op
         }
     };
     statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
-    cx.sink.choose_view_storage(false)
+    sink.choose_view_storage(false)
 }

@@ -13,19 +13,19 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_host::{Handle, Session, columns};
+use maniac_host::{Handle, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, History, MirrorColumn, MirrorTable, OnMismatch, OutputColumn};
 use maniac_model::source::{Commit, Row, Source, Value};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::netting::{Key, Net, NetTable, Nets};
-use maniac_sink::{Connection, RowsJob, delta, upsert};
+use maniac_sink::{Connection, RowsJob, Sink, delta, upsert};
 
-use crate::apply::context::Context;
 use crate::apply::history::{end_of, has_same_key, repeats_values};
+use crate::apply::mapper::Mapper;
 use crate::apply::state::MirrorState;
 use crate::load::narrow;
-use crate::load::rejects::{has_mismatch, make_fit};
+use crate::load::rejects::{Rejects, has_mismatch, make_fit};
 use crate::load::transform::reject_failed_rows;
 use crate::load::whole_rows::complete;
 
@@ -55,12 +55,19 @@ pub fn is_regular(state: &MirrorState, commits: &[Commit]) -> bool {
 
 /// Records the versions of a regular batch in a table's history. Returns false if there is no history
 /// table.
-pub fn record(cx: &mut Context, index: usize, commits: &[Commit]) -> Result<bool> {
-    let table = cx.state.tables[index].clone();
-    let Connection { session, target, .. } = cx.sink.connection();
-    let exists = |history: &&History| columns(session, &target.catalog, &target.schema, &history.name).is_some();
+pub fn record(
+    sink: &mut dyn Sink,
+    state: &mut MirrorState,
+    rejects: &mut Rejects,
+    on_mismatch: OnMismatch,
+    index: usize,
+    commits: &[Commit],
+) -> Result<bool> {
+    let table = state.tables[index].clone();
+    let Connection { session, target, .. } = sink.connection();
+    let exists = |history: &&History| target.columns(session, &history.name).is_some();
     let Some(history) = table.history().filter(exists) else { return Ok(false) };
-    let versions = RowVersions::read(cx, &table, commits)?;
+    let versions = RowVersions::read(&*sink.connection().source, &state.mapper, &table, commits)?;
     if versions.keys.is_empty() {
         return Ok(true);
     }
@@ -68,14 +75,14 @@ pub fn record(cx: &mut Context, index: usize, commits: &[Commit]) -> Result<bool
     let keys = versions.keys.iter().map(|row| row[..table.key.len()].to_vec());
     let keys: Vec<Row> = keys.filter(|key| known.insert(Key::of(key))).collect();
     let keys: Vec<&[Value]> = keys.iter().map(Vec::as_slice).collect();
-    versions.write(cx, &table, &commits[commits.len() - 1])?;
-    find_changes(cx.sink.connection(), &table, history, &keys)?;
-    cx.sink.choose_view_storage(table.has_floats())?;
-    let connection @ Connection { session, target, .. } = cx.sink.connection();
+    versions.write(sink.connection(), rejects, on_mismatch, &table, &commits[commits.len() - 1])?;
+    find_changes(sink.connection(), &table, history, &keys)?;
+    sink.choose_view_storage(table.has_floats())?;
+    let connection @ Connection { session, target, .. } = sink.connection();
     let statements = statements(&table, history, &target.table(&history.name));
     let write = || statements.iter().try_for_each(|statement| session.run(statement).map(drop));
-    cx.state.views.around_history(connection, &table, &keys, write)?;
-    cx.sink.choose_view_storage(false).map(|()| true)
+    state.views.around_history(connection, &table, &keys, write)?;
+    sink.choose_view_storage(false).map(|()| true)
 }
 
 /// The changes of one table, commit by commit.
@@ -88,19 +95,19 @@ struct RowVersions {
 }
 
 impl RowVersions {
-    fn read(cx: &Context, table: &MirrorTable, commits: &[Commit]) -> Result<RowVersions> {
+    fn read(source: &dyn Source, mapper: &Mapper, table: &MirrorTable, commits: &[Commit]) -> Result<RowVersions> {
         let net_of = |commit: &Commit| {
             let mut nets = Nets::default();
             commit.tables.iter().filter(|changes| changes.table == table.source).for_each(|changes| nets.add(changes));
             nets.finish().pop().map_or(Vec::new(), |(_, net)| net.changes)
         };
-        let commits = &commits[commits.partition_point(|commit| commit.version.0 < cx.state.mapper.histories_at())..];
+        let commits = &commits[commits.partition_point(|commit| commit.version.0 < mapper.histories_at())..];
         let Some(first) = commits.first() else { return Ok(RowVersions::default()) };
         let changes: Vec<Vec<(Row, Net)>> = commits.iter().map(net_of).collect();
-        let mut rows = initial_rows(cx.source, table, changes.iter().flatten(), first.version)?;
+        let mut rows = initial_rows(source, table, changes.iter().flatten(), first.version)?;
         let mut versions = RowVersions::default();
         for (commit, changes) in commits.iter().zip(changes) {
-            let time_ms = commit.time_ms.max(cx.state.mapper.resynced_ms());
+            let time_ms = commit.time_ms.max(mapper.resynced_ms());
             for (key, net) in changes {
                 let ordinal = versions.keys.len() as i64;
                 let numbers = [ordinal, commit.version.0 as i64, time_ms, (!net.was_there()).into()];
@@ -131,13 +138,20 @@ impl RowVersions {
     }
 
     /// Creates `VERSIONS` with the mapped rows. A key that the filter omits counts as deleted.
-    fn write(mut self, cx: &mut Context, table: &MirrorTable, last: &Commit) -> Result<()> {
-        let (Connection { session, target, .. }, on_mismatch) = (cx.sink.connection(), cx.options.on_mismatch);
+    fn write(
+        mut self,
+        connection: &Connection,
+        rejects: &mut Rejects,
+        on_mismatch: OnMismatch,
+        table: &MirrorTable,
+        last: &Commit,
+    ) -> Result<()> {
+        let Connection { session, target, .. } = connection;
         let numbered = with_ordinal(table);
         make_fit(&numbered, &mut self.rows, on_mismatch);
         let rows = RowsJob::take(&numbered, &mut self.rows);
         if on_mismatch == OnMismatch::Error {
-            reject_failed_rows(session, target, table, cx.rejects, on_mismatch, last.version, &|| {
+            reject_failed_rows(session, target, table, rejects, on_mismatch, last.version, &|| {
                 Ok(rows.register(session))
             })?;
         }

@@ -1,7 +1,8 @@
 //! Changes a mirror's tables in transactions.
 //!
-//! `applier` begins, commits and retries the transactions. The work inside one is done by functions
-//! that take a `Context`:
+//! `applier` begins, commits and retries the transactions. The work inside one is done by the
+//! functions below. One that needs most of the `Context`, as any load of a table does, takes it
+//! whole. The others take only the parts that they use.
 //!
 //! ```text
 //!   batch    schema changes and net row changes ──┐

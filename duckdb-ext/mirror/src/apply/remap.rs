@@ -15,13 +15,15 @@ use maniac_model::config::Config;
 use maniac_model::error::Result;
 use maniac_model::schema::{Lineage, MirrorTable, Tables};
 use maniac_model::source::{SourceTable, TableChange};
-use maniac_sink::state;
+use maniac_sink::{Sink, state};
 
 use crate::apply::context::Context;
 use crate::apply::loader;
 use crate::apply::loader::Progress;
 use crate::apply::mapper::Successors;
 use crate::apply::recovery::FailedMappings;
+use crate::apply::state::MirrorState;
+use crate::load::rejects::Rejects;
 use crate::load::stats::LoadedTable;
 
 /// Replaces the configuration, and reloads the tables that are missing or whose mappings differ.
@@ -36,7 +38,7 @@ pub fn apply_config(
     let former = std::mem::replace(cx.state.mapper.config_mut(), config).tables;
     let (mut to_load, sources) = (Vec::new(), cx.selected_tables(cx.state.version)?);
     start_lineage(cx, cx.state.version)?;
-    loader::drop_all_but(cx, &sources)?;
+    loader::drop_all_but(cx.sink, cx.state, cx.rejects, &sources)?;
     for source in sources {
         let differs = cx.state.mapper.mappings().get(&source.name) != former.get(&source.name);
         let key = source.name.to_ascii_lowercase();
@@ -62,9 +64,9 @@ pub fn apply_config(
     // Drop all tables before creating any, because tables may swap names.
     for (source, _) in &to_load {
         cx.state.mapper.accept(source);
-        loader::drop_stopped(cx, &source.name)?;
+        loader::drop_stopped(cx.sink, cx.state, cx.rejects, &source.name)?;
         if let Some(table) = cx.state.tables.take(&source.name) {
-            loader::drop_table(cx, &table.name)?;
+            loader::drop_table(cx.sink, cx.state, cx.rejects, &table.name)?;
         }
     }
     to_load.sort_by_key(|(_, form)| form.is_none());
@@ -81,7 +83,7 @@ pub fn apply_config(
         let copied = loader::load(cx, index, cx.state.version, &|counter| progress(&name, counter))?;
         attached.push(LoadedTable { table: name, copied });
     }
-    record_renames(cx, &stored, stored.iter().map(|table| (&*table.source, &*table.source)))?;
+    record_renames(cx.sink, cx.state, &stored, stored.iter().map(|table| (&*table.source, &*table.source)))?;
 
     state::rebase(cx.sink.connection(), cx.state.version, &cx.options.selection)?;
     cx.write_tables(&stored)?;
@@ -103,12 +105,14 @@ pub fn can_restart(cx: &Context) -> Result<bool> {
 /// Returns the mirror tables for the mapped tables that a commit changes, by their new lower-case
 /// source names. Tables in `failed` stop, and are removed from `changes`.
 pub fn map_changes(
-    cx: &mut Context,
+    sink: &mut dyn Sink,
+    state: &mut MirrorState,
+    rejects: &Rejects,
     changes: &mut Vec<TableChange>,
     failed: &FailedMappings,
 ) -> Result<HashMap<String, MirrorTable>> {
     let mut forms = HashMap::new();
-    if cx.state.mapper.mappings().is_empty() {
+    if state.mapper.mappings().is_empty() {
         return Ok(forms);
     }
     // A table that one commit drops and recreates has two changes. The drop must come first.
@@ -116,29 +120,26 @@ pub fn map_changes(
     for change in std::mem::take(changes) {
         let reason = change.after.as_ref().and_then(|after| failed.get(&after.name.to_ascii_lowercase()));
         if let (Some(reason), Some(after)) = (reason, &change.after) {
-            match change.before.as_deref().or(cx.state.mapper.mappings().get(&after.name).map(|_| after.name.as_str()))
-            {
-                Some(before) => cx.state.stop(before, &after.name, reason),
+            match change.before.as_deref().or(state.mapper.mappings().get(&after.name).map(|_| after.name.as_str())) {
+                Some(before) => state.stop(before, &after.name, reason),
                 // A new table that might reveal a concealed column does not inherit the rows of an
                 // earlier table with the same name.
-                None => cx.state.mapper.set_stopped(&after.name, None, reason),
+                None => state.mapper.set_stopped(&after.name, None, reason),
             }
             continue;
         }
         if let Some(before) = &change.before {
-            loader::drop_stopped(cx, before)?;
+            loader::drop_stopped(sink, state, rejects, before)?;
         }
         changes.push(change);
     }
     for change in changes {
         let Some(after) = &change.after else { continue };
-        let former = change.before.as_ref().and_then(|before| cx.state.tables.position(before));
-        if let Some(form) =
-            cx.state.mapper.map(cx.sink.connection(), after, former.map(|index| &*cx.state.tables[index]))?
-        {
+        let former = change.before.as_ref().and_then(|before| state.tables.position(before));
+        if let Some(form) = state.mapper.map(sink.connection(), after, former.map(|index| &*state.tables[index]))? {
             forms.insert(after.name.to_ascii_lowercase(), form);
         }
-        cx.state.mapper.accept(after);
+        state.mapper.accept(after);
     }
     Ok(forms)
 }
@@ -183,19 +184,20 @@ pub fn follow_missed_migrations(cx: &mut Context, at: Version) -> Result<Success
 
 /// Notifies the materialized views of the tables whose names in the mirror differ from `before`.
 pub fn record_renames<S: AsRef<str>>(
-    cx: &mut Context,
+    sink: &mut dyn Sink,
+    state: &mut MirrorState,
     before: &Tables,
     successors: impl IntoIterator<Item = (S, S)>,
 ) -> Result<()> {
     for (old, new) in successors {
         // A stopped table is not in `tables`, so its name comes from its mapping.
-        let target = cx.state.mapper.mappings().get(new.as_ref()).and_then(|mapping| mapping.target.as_deref());
+        let target = state.mapper.mappings().get(new.as_ref()).and_then(|mapping| mapping.target.as_deref());
         let name = |tables: &Tables, source: &str| {
             tables.position(source).map_or(target.unwrap_or(source), |index| &tables[index].name).to_string()
         };
-        let (from, to) = (name(before, old.as_ref()), name(&cx.state.tables, new.as_ref()));
+        let (from, to) = (name(before, old.as_ref()), name(&state.tables, new.as_ref()));
         if from != to {
-            cx.state.views.table_renamed(&mut *cx.sink, &from, &to)?;
+            state.views.table_renamed(sink, &from, &to)?;
         }
     }
     Ok(())

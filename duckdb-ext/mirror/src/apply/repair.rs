@@ -7,19 +7,20 @@ use std::collections::HashSet;
 use maniac_model::error::Result;
 use maniac_model::schema::{COLUMNS_TABLE, REJECTS_TABLE, STATE_TABLE, Tables};
 use maniac_model::sql::sql;
-use maniac_sink::{Connection, Drift, state};
+use maniac_sink::{Connection, Drift, Sink, state};
 
 use crate::apply::context::Context;
 use crate::apply::loader;
 use crate::apply::loader::Progress;
 use crate::apply::recovery::FailedMappings;
+use crate::apply::state::MirrorState;
 use crate::load::rejects::Rejects;
 
 /// Returns the drift that the sink reports, including the tables whose rejects are lost.
-pub fn find_drift(cx: &mut Context) -> Result<Drift> {
-    let mut drift = cx.sink.find_drift(&cx.state.tables, cx.state.version)?;
+pub fn find_drift(sink: &mut dyn Sink, state: &MirrorState, rejects: &Rejects) -> Result<Drift> {
+    let mut drift = sink.find_drift(&state.tables, state.version)?;
     if drift.rejects {
-        let tables = cx.state.tables.iter().filter(|table| cx.rejects.may_have(&table.name));
+        let tables = state.tables.iter().filter(|table| rejects.may_have(&table.name));
         drift.tables.extend(tables.map(|table| table.source.clone()));
     }
     Ok(drift)
@@ -71,7 +72,7 @@ fn reload_tables(cx: &mut Context, drifted: &HashSet<String>, progress: Progress
 }
 
 /// Recreates internal tables and returns their number. The caller must refill the columns table.
-pub fn recreate_internal_tables(cx: &mut Context, metadata: bool, rejects: bool) -> Result<u64> {
+pub fn recreate_internal_tables(cx: &Context, metadata: bool, rejects: bool) -> Result<u64> {
     let Connection { session, target, .. } = cx.sink.connection();
     let drop_table = |name: &str| session.run(&sql!("DROP TABLE IF EXISTS {}", target.table(name)));
     let mut renewed = 0;

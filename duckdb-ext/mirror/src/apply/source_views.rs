@@ -77,7 +77,7 @@ impl SourceViews {
     }
 
     /// Drops the view, if any, that has the name of a table which the transaction will create.
-    pub fn drop_conflicting_view(&self, session: &Session, target: &Target, table: &str) -> Result<()> {
+    pub fn drop_conflicting_view(&self, Connection { session, target, .. }: &Connection, table: &str) -> Result<()> {
         match self.created.get(&table.to_ascii_lowercase()) {
             Some((name, _)) => session.run(&drop_statement(target, name)).map(drop),
             None => Ok(()),
@@ -85,7 +85,7 @@ impl SourceViews {
     }
 
     /// Drops all translated views in the current transaction.
-    pub fn clear(&mut self, session: &Session, target: &Target) -> Result<()> {
+    pub fn clear(&mut self, Connection { session, target, .. }: &Connection) -> Result<()> {
         for (name, _) in std::mem::take(&mut self.created).into_values() {
             session.run(&drop_statement(target, &name))?;
         }

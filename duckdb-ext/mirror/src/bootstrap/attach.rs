@@ -184,7 +184,7 @@ impl Bootstrap<'_> {
         let given = || options.config.clone().filter(|_| found.needs_rebuild()).map(Mapper::new);
         cx.state.mapper = Mapper::read(session, target)?.or_else(given).unwrap_or_default();
         if let Some(state) = found.state.as_ref().filter(|_| options.config.is_none() && options.link.is_none()) {
-            inherit::check_not_superseded(&cx, state.version)?;
+            inherit::check_not_superseded(cx.sink.connection(), &cx.state.mapper, state.version)?;
         }
         *cx.source_views = session.with_lakes_paused(|session| SourceViews::find(session, target))?;
         let loaded = resume::resume(applier, found, options.maintenance, options.resync, self.progress)?;
@@ -224,7 +224,7 @@ impl Bootstrap<'_> {
         let mut at = over.as_ref().map(Overlay::at).or(flushed);
         if let Some(Predecessor { definition, .. }) = predecessor {
             let start = at.map_or_else(|| cx.source.head(), Ok)?;
-            at = Some(inherit::definition(cx, definition, !has_config, self.is_lake_tier, start)?);
+            at = Some(inherit::definition(cx.sink, cx.state, definition, !has_config, self.is_lake_tier, start)?);
         }
         let schema_exists = schema_exists || has_created_schema;
         let mut prepared = Ok(());
@@ -267,7 +267,7 @@ impl InitialLoad<'_> {
         remap::follow_missed_migrations(cx, at)?;
         let tables = reload::plan_tables(cx, at, &FailedMappings::new(), self.has_own_mappings)?;
         if tables.is_empty() && cx.state.mapper.stopped().is_empty() {
-            reload::reject_empty_selection(cx, at)?;
+            reload::reject_empty_selection(cx.source, at)?;
         }
         let Connection { session, target, .. } = cx.sink.connection();
         if self.schema_exists {
@@ -281,7 +281,7 @@ impl InitialLoad<'_> {
         if *cx.state.mapper.config() != Config::default() {
             cx.state.mapper.write(cx.sink)?;
         }
-        self.predecessor.map_or(Ok(()), |predecessor| inherit::histories(cx, predecessor))?;
+        self.predecessor.map_or(Ok(()), |predecessor| inherit::histories(cx.sink, &cx.state.mapper, predecessor))?;
         reload::load_tables(cx, tables, at, self.over, progress)
     }
 }

@@ -6,45 +6,47 @@ use maniac_base::Version;
 use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::BACKUP_TABLE;
-use maniac_sink::Connection;
+use maniac_sink::{Connection, Sink};
 use maniac_views::{Functions, MaterializedViews, ViewDefinitions};
 
 use crate::apply::applier::Applier;
 use crate::apply::context::Context;
 use crate::apply::history;
 use crate::apply::loader::Progress;
+use crate::apply::mapper::Mapper;
+use crate::apply::state::MirrorState;
 use crate::bootstrap::predecessor::{Definition, Predecessor};
 use crate::bootstrap::resume;
 
 /// Gives a new mirror its predecessor's views and, with `takes_mappings`, its mappings. Returns
 /// the version of the initial load, which is `start` unless the histories need another one.
 pub fn definition(
-    cx: &mut Context,
+    sink: &dyn Sink,
+    state: &mut MirrorState,
     definition: &Definition,
     takes_mappings: bool,
     is_lake_tier: bool,
     start: Version,
 ) -> Result<Version> {
     if takes_mappings {
-        cx.state.mapper.config_mut().tables =
+        state.mapper.config_mut().tables =
             if is_lake_tier { definition.mappings.without_histories() } else { definition.mappings.clone() };
-        cx.state.mapper.set_lineage(definition.lineage.clone());
+        state.mapper.set_lineage(definition.lineage.clone());
     }
     if is_lake_tier {
         return Ok(start);
     }
-    inherit_views(cx, &definition.views)?;
-    let version = Version(definition.version);
-    let Some(tables) = cx.source.tables(version).ok().filter(|_| cx.source.head().is_ok_and(|head| version <= head))
-    else {
+    inherit_views(sink, state, &definition.views)?;
+    let (source, version) = (&sink.connection().source, Version(definition.version));
+    let Some(tables) = source.tables(version).ok().filter(|_| source.head().is_ok_and(|head| version <= head)) else {
         return Ok(start);
     };
-    let has_same_schema = tables == cx.source.tables(start)?;
-    if cx.state.mapper.has_histories() {
-        cx.state.mapper.set_history_start(definition.version, definition.resynced_ms);
+    let has_same_schema = tables == source.tables(start)?;
+    if state.mapper.has_histories() {
+        state.mapper.set_history_start(definition.version, definition.resynced_ms);
     }
     let is_needed = if version < start {
-        cx.state.mapper.has_histories() && (takes_mappings || has_same_schema)
+        state.mapper.has_histories() && (takes_mappings || has_same_schema)
     } else {
         !has_same_schema
     };
@@ -52,15 +54,15 @@ pub fn definition(
 }
 
 /// Fails if the mirror has moved to another database, and has excluded a column there.
-pub fn check_not_superseded(cx: &Context, version: Version) -> Result<()> {
-    let Connection { session, target, branch, .. } = cx.sink.connection();
+pub fn check_not_superseded(connection: &Connection, mapper: &Mapper, version: Version) -> Result<()> {
+    let Connection { session, target, branch, .. } = connection;
     let other = Predecessor::find(session, target, branch)?;
     let Some(Predecessor { target: other, definition, .. }) =
         other.filter(|other| other.definition.version >= version.0)
     else {
         return Ok(());
     };
-    definition.lineage.revealed(&definition.mappings, cx.state.mapper.mappings()).map_or(Ok(()), |column| {
+    definition.lineage.revealed(&definition.mappings, mapper.mappings()).map_or(Ok(()), |column| {
         Err(Error::input(format!(
             "{} excludes {column}, which {} would show: give the mappings with config := ..., or drop the schema \
                  that is out of date",
@@ -70,24 +72,28 @@ pub fn check_not_superseded(cx: &Context, version: Version) -> Result<()> {
     })
 }
 
-fn inherit_views(cx: &mut Context, views: &ViewDefinitions) -> Result<()> {
+fn inherit_views(sink: &dyn Sink, state: &mut MirrorState, views: &ViewDefinitions) -> Result<()> {
     if !views.is_empty() {
-        let functions = cx.sink.session().with_writers_paused(Functions::read)?;
-        cx.state.views = MaterializedViews::inherited(views.clone(), Arc::new(functions));
+        let functions = sink.session().with_writers_paused(Functions::read)?;
+        state.views = MaterializedViews::inherited(views.clone(), Arc::new(functions));
     }
     Ok(())
 }
 
 /// Copies the predecessor's histories in the transaction of the initial load.
-pub fn histories(cx: &mut Context, Predecessor { target, definition, .. }: &Predecessor) -> Result<()> {
-    for (table, history) in definition.histories(cx.sink.session(), target) {
+pub fn histories(
+    sink: &mut dyn Sink,
+    mapper: &Mapper,
+    Predecessor { target, definition, .. }: &Predecessor,
+) -> Result<()> {
+    for (table, history) in definition.histories(sink.session(), target) {
         // Under another mapping, the history might hold columns that are excluded now.
         let former = definition.mappings.get(table);
-        if cx.state.mapper.mappings().iter().any(|(_, mapping)| {
+        if mapper.mappings().iter().any(|(_, mapping)| {
             mapping.history() == Ok(Some(history.clone()))
                 && Some(mapping.chosen()) == former.map(|former| former.chosen())
         }) {
-            history::copy_from(cx, target, &history, None)?;
+            history::copy_from(sink, target, &history, None)?;
         }
     }
     Ok(())
@@ -101,7 +107,7 @@ pub fn adopt_backup(applier: &mut Applier, progress: Progress) -> Result<()> {
     resume::configure_ahead(applier, Config { tables: backup.mappings, ..applier.config().clone() }, progress)?;
     let cx = &mut applier.context();
     let own = std::mem::take(&mut cx.state.views);
-    inherit_views(cx, &backup.views)?;
+    inherit_views(cx.sink, cx.state, &backup.views)?;
     cx.state.views.reserve_names(&mut cx.state.tables);
     applier.change_views("hot tier adopted", "", |cx| {
         own.clone().clear(&mut *cx.sink)?;

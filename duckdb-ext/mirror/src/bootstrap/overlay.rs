@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Lineage, Mapping, Mappings, MirrorTable, OnMismatch, Selection, fit};
+use maniac_model::schema::{Lineage, Mapping, Mappings, MirrorTable, OnMismatch, Selection, Tables, fit};
 use maniac_model::source::{Commit, Identity, Row};
 use maniac_model::sql::sql;
 use maniac_sink::netting::{Net, Nets};
 use maniac_sink::upsert::Outcome;
-use maniac_sink::{Connection, Fork, delta, state};
+use maniac_sink::{Connection, Fork, Sink, delta, state};
 use maniac_views::MaterializedViews;
 
 use crate::apply::applier::Applier;
-use crate::apply::context::Context;
+use crate::load::rejects::Rejects;
 use crate::load::stats::WriteStats;
 use crate::load::transform::transform;
 use crate::load::whole_rows::complete;
@@ -126,8 +126,14 @@ impl Overlay {
     }
 
     /// Creates a table as an overlay. Returns `None` if the base mirror has no compatible table.
-    pub fn create_table(&self, cx: &mut Context, index: usize) -> Result<Option<WriteStats>> {
-        let table = &cx.state.tables[index];
+    pub fn create_table(
+        &self,
+        sink: &mut dyn Sink,
+        tables: &mut Tables,
+        rejects: &mut Rejects,
+        index: usize,
+    ) -> Result<Option<WriteStats>> {
+        let table = &tables[index];
         let Overlay { forked, differing } = self;
         let base = forked.tables.iter().find(|(base, _)| base.source == table.source && is_compatible(base, table));
         let Some((base, fork)) = base.filter(|_| !differing.unfollowed().any(|name| *name == table.source)) else {
@@ -136,7 +142,7 @@ impl Overlay {
         let mut nets = Nets::default();
         differing.tables.iter().filter(|changes| changes.table == table.source).for_each(|changes| nets.add(changes));
         let mut changes = nets.finish().pop().map(|(_, changes)| changes).unwrap_or_default();
-        complete(cx.source, table, true, &mut changes, differing.version)?;
+        complete(&*sink.connection().source, table, true, &mut changes, differing.version)?;
         let fits = |(key, net): &(Row, Net)| {
             let mut values =
                 key.iter().zip(base.key_columns()).chain(net.row().into_iter().flatten().zip(&base.columns));
@@ -147,17 +153,16 @@ impl Overlay {
         }
         let (mut count, mut gone) = (fork.rows + changes.inserted() as u64, changes.deleted() as u64);
         let columns = base.columns.clone();
-        let table = cx.state.tables.table(index);
+        let table = tables.table(index);
         table.columns = columns;
-        cx.sink.forking()?.create_overlay(fork, table)?;
-        cx.sink.choose_storage(table, &changes)?;
-        let Connection { session, target, .. } = cx.sink.connection();
-        let handle = transform(session, target, table, cx.rejects, &mut changes, forked.on_mismatch, self.at())?;
-        if cx.sink.write(table, &changes)? != Outcome::Applied {
-            return cx.sink.drop_table(&table.name, false).map(|()| None);
+        sink.forking()?.create_overlay(fork, table)?;
+        sink.choose_storage(table, &changes)?;
+        let handle = transform(sink.connection(), table, rejects, &mut changes, forked.on_mismatch, self.at())?;
+        if sink.write(table, &changes)? != Outcome::Applied {
+            return sink.drop_table(&table.name, false).map(|()| None);
         }
         if table.projection.as_ref().is_some_and(|projection| projection.condition.is_some()) {
-            let Connection { session, target, .. } = cx.sink.connection();
+            let Connection { session, target, .. } = sink.connection();
             let counted = session.value(&sql!("SELECT count(*)::VARCHAR FROM {}", target.table(&table.name)))?;
             (count, gone) = (counted.and_then(|rows| rows.parse().ok()).unwrap_or(0), 0);
         }

@@ -53,9 +53,7 @@ impl Definition {
     /// Returns the histories that exist in `target`, each with the name of its source table.
     pub fn histories(&self, session: &Session, target: &Target) -> Vec<(&str, History)> {
         let histories = self.mappings.iter().filter_map(|(table, mapping)| Some((table, mapping.history().ok()??)));
-        histories
-            .filter(|(_, history)| columns(session, &target.catalog, &target.schema, &history.name).is_some())
-            .collect()
+        histories.filter(|(_, history)| target.columns(session, &history.name).is_some()).collect()
     }
 }
 

@@ -3,6 +3,7 @@
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, Tables};
+use maniac_model::source::Source;
 use maniac_model::sql::sql;
 use maniac_sink::{Connection, state};
 
@@ -16,13 +17,13 @@ use crate::load::expressions::name_taken;
 use crate::load::stats::{LoadedTable, WriteStats};
 
 /// Fails with the error for a selection that matches nothing, unless the source has no tables.
-pub fn reject_empty_selection(cx: &Context, at: Version) -> Result<()> {
-    let names: Vec<String> = cx.source.tables(at)?.into_iter().map(|table| table.name).collect();
+pub fn reject_empty_selection(source: &dyn Source, at: Version) -> Result<()> {
+    let names: Vec<String> = source.tables(at)?.into_iter().map(|table| table.name).collect();
     match names.is_empty() {
         true => Ok(()),
         false => Err(Error::input(format!(
             "tables := ... and exclude_tables := ... choose none of the tables of {} ({}): name one of them, or a pattern such as '*'",
-            cx.source.identity().location,
+            source.identity().location,
             names.join(", ")
         ))),
     }
@@ -42,7 +43,7 @@ pub fn plan_tables(cx: &mut Context, at: Version, failed: &FailedMappings, is_st
         let form = cx.state.mapper.map(cx.sink.connection(), &source, None);
         if form.is_ok() {
             cx.state.mapper.accept(&source);
-            loader::drop_stopped(cx, &source.name)?;
+            loader::drop_stopped(cx.sink, cx.state, cx.rejects, &source.name)?;
         }
         match form {
             Ok(Some(form)) => forms.push(form),
@@ -85,7 +86,7 @@ pub fn load_tables(
     for index in 0..cx.state.tables.len() {
         let name = cx.state.tables[index].name.clone();
         let shared = match over {
-            Some(over) => over.create_table(cx, index)?,
+            Some(over) => over.create_table(cx.sink, &mut cx.state.tables, cx.rejects, index)?,
             None => {
                 let rows = match cx.sink.tier_mut() {
                     Some(tier) => tier.load_from_lake(cx.state.tables.table(index), cx.source, at)?,
@@ -120,13 +121,13 @@ pub fn replace_tables(
 ) -> Result<Vec<LoadedTable>> {
     let (at, before, mapper) = (cx.source.head()?, cx.state.tables.clone(), cx.state.mapper.clone());
     tracing::info!(version = at.0, "reloading all tables");
-    let Connection { session, target, .. } = cx.sink.connection();
-    cx.source_views.clear(session, target)?;
+    cx.source_views.clear(cx.sink.connection())?;
     cx.state.views.clear(&mut *cx.sink)?;
     state::rebase(cx.sink.connection(), at, &cx.options.selection)?;
-    common.map_or(Ok(()), |common| history::abandon_versions(cx, common, at))?;
+    common.map_or(Ok(()), |common| history::abandon_versions(cx.sink, &mut cx.state.mapper, common, at))?;
     let successors = remap::follow_missed_migrations(cx, at)?;
-    loader::drop_all_but(cx, &cx.selected_tables(at)?)?;
+    let selected = cx.selected_tables(at)?;
+    loader::drop_all_but(cx.sink, cx.state, cx.rejects, &selected)?;
     let tables = plan_tables(cx, at, failed, false)?;
     for table in std::mem::take(&mut cx.state.tables).iter() {
         cx.sink.drop_table(&table.name, true)?;
@@ -135,8 +136,8 @@ pub fn replace_tables(
         cx.state.mapper.write(cx.sink)?;
     }
     let copied = load_tables(cx, tables, at, None, progress)?;
-    remap::record_renames(cx, &before, successors)?;
-    history::close_dropped(cx, &before, &mapper, at).map(|()| copied)
+    remap::record_renames(cx.sink, cx.state, &before, successors)?;
+    history::close_dropped(cx.sink.connection(), cx.state, &before, &mapper, at).map(|()| copied)
 }
 
 /// Runs `replace_tables` in its own transaction.

@@ -15,7 +15,7 @@ use maniac_sink::{
 use maniac_views::Functions;
 
 use crate::apply::applier::Applier;
-use crate::apply::context::{Context, table_filter};
+use crate::apply::context::table_filter;
 use crate::apply::loader::Progress;
 use crate::apply::{remap, repair};
 use crate::bootstrap::reload;
@@ -36,7 +36,8 @@ pub fn resume(
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
     let Some(state) = &found.state else { return salvage::rebuild(applier, found, progress) };
-    let common = check_source(&mut applier.context(), state, resync)?;
+    let (applied, common) = check_source(applier.connection(), state, resync)?;
+    applier.context().state.version = applied;
     let is_unverifiable = {
         let Connection { session, target, branch, source, .. } = applier.connection();
         let time = applied_time(session, target, branch, state)?;
@@ -50,7 +51,7 @@ pub fn resume(
     let has_new_selection = options.selection != state.selection;
     let cx = applier.context();
     if has_new_selection && cx.selected_tables(cx.source.head()?)?.is_empty() {
-        reload::reject_empty_selection(&cx, cx.source.head()?)?;
+        reload::reject_empty_selection(cx.source, cx.source.head()?)?;
     }
     if found.needs_rebuild() {
         check_other_owner(cx.sink.target(), state, &cx.sink.connection().owner)?;
@@ -66,7 +67,8 @@ pub fn resume(
         outcome => outcome?,
     }
     salvage::drop_derived_tables(applier, &found.missing)?;
-    let mut drift = repair::find_drift(&mut applier.context())?;
+    let cx = applier.context();
+    let mut drift = repair::find_drift(cx.sink, cx.state, cx.rejects)?;
     let unreadable = applier.state().tables.iter().filter(|table| found.missing.contains_key(&table.name));
     drift.tables.extend(unreadable.map(|table| table.source.clone()));
     if drift.metadata || drift.rejects {
@@ -94,22 +96,19 @@ pub fn resume(
     row_counts(applier)
 }
 
-/// Reads the applied version. If the source lacks it, fails, or with `resync` returns the last
-/// version that the source and the mirror share.
-fn check_source(cx: &mut Context, state: &State, resync: bool) -> Result<Option<Version>> {
-    let Connection { session, target, branch, .. } = cx.sink.connection();
-    cx.state.version = applied_version(session, target, branch, state)?.unwrap_or(state.version);
-    let common = match divergence(cx.sink.connection(), state, cx.state.version)? {
-        Some((_, reason)) if !resync => {
-            return Err(Error::input(format!(
-                "{} {reason}. Attach it with resync := true, which recopies its tables and keeps its mappings, \
+/// Returns the applied version. If the source lacks it, fails, or with `resync` also returns the
+/// last version that the source and the mirror share.
+fn check_source(connection: &Connection, state: &State, resync: bool) -> Result<(Version, Option<Version>)> {
+    let Connection { session, target, branch, .. } = connection;
+    let applied = applied_version(session, target, branch, state)?.unwrap_or(state.version);
+    match divergence(connection, state, applied)? {
+        Some((_, reason)) if !resync => Err(Error::input(format!(
+            "{} {reason}. Attach it with resync := true, which recopies its tables and keeps its mappings, \
                      histories and views, or choose another schema with schema := '...'",
-                target.display_name()
-            )));
-        }
-        diverged => diverged.map(|(common, _)| common),
-    };
-    Ok(common)
+            target.display_name()
+        ))),
+        diverged => Ok((applied, diverged.map(|(common, _)| common))),
+    }
 }
 
 /// Reads the mirror's metadata, and fences its previous owner.

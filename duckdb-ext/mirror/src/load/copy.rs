@@ -140,8 +140,9 @@ impl CopyJob {
     }
 }
 
-/// Widens `columns` to types that hold all their values. The caller must bind the mapping again.
+/// Widens `columns` to types that hold all their values, and binds the mapping again.
 pub fn widen(
+    session: &Session,
     target: &Target,
     source: &dyn Source,
     at: Version,
@@ -171,7 +172,7 @@ pub fn widen(
         let wider = census.next_type(column, target.has_hugeint());
         column.widen(wider);
     }
-    Ok(())
+    bind(session, target, table)
 }
 
 /// Creates and fills a table in the current transaction, and records widened columns in `table`.
@@ -236,8 +237,7 @@ pub fn copy_table(
         }
         copied.widened += widened.len() as u64;
         let Connection { session, target, .. } = writer.connection();
-        widen(target, source, at, table, &widened, on_mismatch)?;
-        bind(session, target, table)?;
+        widen(session, target, source, at, table, &widened, on_mismatch)?;
         // Start again with the wider types.
         session.run(&sql!("DROP TABLE {}", target.table(&table.name)))?;
     }

@@ -15,7 +15,7 @@ use maniac_model::schema::{
 use maniac_model::source::{BorrowedValue, RowChange, TableChanges, Value};
 use maniac_model::sql::{Sql, ident, literal, sql};
 use maniac_sink::netting::{Net, NetTable};
-use maniac_sink::{Target, state};
+use maniac_sink::{Connection, Target, state};
 
 /// The temporary table that lists the keys and columns whose rejects are to be deleted.
 const RESOLVED_TABLE: &str = "_maniac_settled";
@@ -63,7 +63,7 @@ impl Rejects {
     }
 
     /// Deletes the rejects of a table that is dropped or reloaded.
-    pub fn delete(&self, session: &Session, target: &Target, table: &str) -> Result<()> {
+    pub fn delete(&self, Connection { session, target, .. }: &Connection, table: &str) -> Result<()> {
         if self.may_have(table) {
             let name = literal(table);
             session.run(&sql!("DELETE FROM {} WHERE table_name = {name}", target.table(REJECTS_TABLE)))?;
@@ -72,7 +72,7 @@ impl Rejects {
     }
 
     /// Moves the rejects of a renamed table to its new name.
-    pub fn rename(&mut self, session: &Session, target: &Target, from: &str, to: &str) -> Result<()> {
+    pub fn rename(&mut self, Connection { session, target, .. }: &Connection, from: &str, to: &str) -> Result<()> {
         if self.may_have(from) {
             let (rejects, old, new) = (target.table(REJECTS_TABLE), literal(from), literal(to));
             session.run(&sql!("UPDATE {rejects} SET table_name = {new} WHERE table_name = {old}"))?;
@@ -85,8 +85,7 @@ impl Rejects {
     /// earlier rejects of the changed rows.
     pub fn resolve_mismatches(
         &mut self,
-        session: &Session,
-        target: &Target,
+        Connection { session, target, .. }: &Connection,
         table: &MirrorTable,
         changes: &mut NetTable,
         on_mismatch: OnMismatch,

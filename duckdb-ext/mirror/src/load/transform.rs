@@ -6,7 +6,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, OnMismatch, REJECTS_TABLE};
 use maniac_model::sql::{Sql, literal, sql};
 use maniac_sink::netting::NetTable;
-use maniac_sink::{RowsJob, Target};
+use maniac_sink::{Connection, RowsJob, Target};
 
 use crate::load::rejects::Rejects;
 
@@ -16,8 +16,7 @@ pub type Rows<'a> = &'a dyn Fn() -> Result<(Handle, Sql)>;
 /// Replaces the complete rows in `changes` with a query that maps them. Returns a handle that must
 /// live until they are written, and the number of failed evaluations.
 pub fn transform(
-    session: &Session,
-    target: &Target,
+    Connection { session, target, .. }: &Connection,
     table: &MirrorTable,
     rejects: &mut Rejects,
     changes: &mut NetTable,

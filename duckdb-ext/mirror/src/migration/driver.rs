@@ -60,7 +60,7 @@ impl Migration {
         if form.projection.is_some() && !is_own && !applier.context().state.tables.names().is_free(&form.name) {
             return Err(name_taken(form));
         }
-        self.commit(applier, &new, &|cx| records::drop_shadow(cx, table))
+        self.commit(applier, &new, &|cx| records::drop_shadow(cx.sink, cx.state, cx.rejects, table))
     }
 
     /// Starts an online change of a view's query. Batches maintain the shadow view, which has the
@@ -88,7 +88,7 @@ impl Migration {
         applier.context().state.views.set_functions(functions);
         let plan = applier.state().views.plan(applier.connection(), &applier.state().tables, asked)?;
         self.commit(applier, &new, &|cx| {
-            records::drop_shadow(cx, name)?;
+            records::drop_shadow(cx.sink, cx.state, cx.rejects, name)?;
             cx.state.views.add(&mut *cx.sink, &ViewRequest { name: &new.shadow_name(), ..*asked }, plan.clone())?;
             cx.state.views.write(&mut *cx.sink)
         })
@@ -167,8 +167,8 @@ impl Migration {
         applier.reconcile()?;
         let Some(evolution) = due_evolution(applier).cloned() else { return Ok(false) };
         // A background copy is obsolete if the table has since been reloaded or remapped.
-        let mut is_wanted = || {
-            records::is_overlay(&applier.context(), &evolution.table)
+        let is_wanted = || {
+            records::is_overlay(applier.sink(), &applier.state().tables, &evolution.table)
                 && applier.state().mapper.mapping_of(&evolution.table) == evolution.mapping
         };
         if evolution.stage == Stage::Kept || evolution.is_copy && !is_wanted() {
@@ -203,7 +203,7 @@ impl Migration {
         };
         let stepped = applier.transaction(|cx| {
             cx.sink.check_owner()?;
-            let stepped = shadow.step(cx)?;
+            let stepped = shadow.step(cx.sink, cx.rejects, cx.state.version)?;
             cx.set_commit_message(&format!("{} evolves", evolution.table)).map(|()| stepped)
         })?;
         applier.context().sink.invalidate();
@@ -257,13 +257,13 @@ impl Migration {
         let next = Evolution { mapping, ..evolution.exchanged_at(at) };
         self.commit(applier, &next, &|cx| {
             let stored = cx.state.tables.clone();
-            loader::drop_stopped(cx, source)?;
+            loader::drop_stopped(cx.sink, cx.state, cx.rejects, source)?;
             match cx.state.tables.take(source) {
                 Some(old) if !rolls_back && cx.sink.can_alter(&old.name) && cx.sink.is_intact(&old) => {
                     cx.state.tables.names().release(&old.name);
-                    loader::rename(cx, &old.name, &next.shadow_name())?;
+                    loader::rename(cx.sink, cx.rejects, cx.source_views, &old.name, &next.shadow_name())?;
                 }
-                Some(old) => loader::drop_table(cx, &old.name)?,
+                Some(old) => loader::drop_table(cx.sink, cx.state, cx.rejects, &old.name)?,
                 None => {}
             }
             let name = evolution.mapping.target.as_ref().unwrap_or(source).clone();
@@ -271,17 +271,20 @@ impl Migration {
                 Some(_) => cx.state.claim(MirrorTable { name, ..shadow.clone() })?,
                 None => MirrorTable { name: cx.state.tables.names().claim(&name), ..shadow.clone() },
             };
-            loader::rename(cx, &shadow.name, &table.name)?;
+            loader::rename(cx.sink, cx.rejects, cx.source_views, &shadow.name, &table.name)?;
             cx.state.views.table_reloaded(&table.name);
             cx.state.tables.add(table);
-            cx.state.tables.position(source).map_or(Ok(()), |index| history::record(cx, index, at, None))?;
+            cx.state
+                .tables
+                .position(source)
+                .map_or(Ok(()), |index| history::record(cx.sink, cx.state, index, at, None))?;
             cx.state.mapper.config_mut().tables.set(source, evolution.mapping.clone());
             remap::start_lineage(cx, at)?;
             cx.selected_tables(at)?
                 .iter()
                 .filter(|table| table.name == *source)
                 .for_each(|table| cx.state.mapper.accept(table));
-            remap::record_renames(cx, &stored, [(source, source)])?;
+            remap::record_renames(cx.sink, cx.state, &stored, [(source, source)])?;
             cx.write_tables(&stored)?;
             cx.finish_views(true).map(drop)
         })
@@ -292,7 +295,7 @@ impl Migration {
         let name = evolution.shadow_name();
         self.shadow.take_if(|shadow| shadow.table.name == name);
         let ended = Evolution { stage, ..evolution };
-        self.commit(applier, &ended, &|cx| records::drop_shadow(cx, &ended.table))
+        self.commit(applier, &ended, &|cx| records::drop_shadow(cx.sink, cx.state, cx.rejects, &ended.table))
     }
 
     /// Runs `work` and stores an evolution's record in the same transaction.
@@ -323,7 +326,7 @@ impl Migration {
 fn begin_evolution(applier: &mut Applier, table: &str, keep: Duration) -> Result<Evolution> {
     applier.reconcile()?;
     Migration::check_not_evolving(applier, table)?;
-    Ok(records::new_evolution(&mut applier.context(), table, keep))
+    Ok(records::new_evolution(applier.context().state, table, keep))
 }
 
 /// Returns the first evolution that is being built, or whose old table has expired.
@@ -337,7 +340,8 @@ fn due_evolution(applier: &Applier) -> Option<&Evolution> {
 fn begin_shadow(cx: &Context, evolution: &Evolution, reuses_old: bool) -> Result<Shadow> {
     let table = MirrorTable { name: evolution.shadow_name(), ..evolved_table(cx, evolution)? };
     let kept = evolution.exchanged.filter(|_| reuses_old && cx.sink.is_intact(&table));
-    Ok(Shadow::new(table, kept.map_or(cx.state.version, |(version, _)| Version(version)), kept.is_some()))
+    let version = kept.map_or(cx.state.version, |(version, _)| Version(version));
+    Ok(Shadow::new(table, version, kept.is_some(), cx.sink.connection().source.clone(), cx.options.on_mismatch))
 }
 
 /// Returns the mirror table that an evolution's mapping produces, with its name after the swap.

@@ -3,18 +3,20 @@
 use std::time::Duration;
 
 use maniac_model::error::Result;
-use maniac_model::schema::Mapping;
+use maniac_model::schema::{Mapping, Tables};
 use maniac_model::source::TableChange;
+use maniac_sink::Sink;
 use maniac_views::{OLD, SHADOW};
 
-use crate::apply::context::Context;
 use crate::apply::loader;
 use crate::apply::mapper::{Evolution, Stage};
+use crate::apply::state::MirrorState;
+use crate::load::rejects::Rejects;
 
 /// Returns a new record whose shadow names are not in use.
-pub fn new_evolution(cx: &mut Context, table: &str, keep: Duration) -> Evolution {
-    let mut number = cx.state.mapper.evolutions().iter().map(|other| other.number).max().unwrap_or(0) + 1;
-    while [SHADOW, OLD].iter().any(|name| !cx.state.tables.names().is_free(&format!("{name}{number}"))) {
+pub fn new_evolution(state: &mut MirrorState, table: &str, keep: Duration) -> Evolution {
+    let mut number = state.mapper.evolutions().iter().map(|other| other.number).max().unwrap_or(0) + 1;
+    while [SHADOW, OLD].iter().any(|name| !state.tables.names().is_free(&format!("{name}{number}"))) {
         number += 1;
     }
     let (table, keep_ms) = (table.to_string(), keep.as_millis().try_into().unwrap_or(i64::MAX));
@@ -25,48 +27,53 @@ pub fn new_evolution(cx: &mut Context, table: &str, keep: Duration) -> Evolution
 /// Schedules the replacement of an overlay by a full copy, which is made between batches. Returns
 /// false if the caller must reload the table itself: it is not an overlay, or its last evolution
 /// has failed or can still be rolled back.
-pub fn copy_in_background(cx: &mut Context, index: usize) -> Result<bool> {
-    let table = cx.state.tables[index].source.clone();
-    match cx.state.mapper.evolution_of(&table) {
-        _ if !is_overlay(cx, &table) => Ok(false),
+pub fn copy_in_background(sink: &dyn Sink, state: &mut MirrorState, index: usize) -> Result<bool> {
+    let table = state.tables[index].source.clone();
+    match state.mapper.evolution_of(&table) {
+        _ if !is_overlay(sink, &state.tables, &table) => Ok(false),
         Some(Evolution { stage: Stage::Building, .. }) => Ok(true),
         Some(Evolution { stage: Stage::Failed(_) | Stage::Kept, .. }) => Ok(false),
         _ => {
-            let mapping = cx.state.mapper.mapping_of(&table);
-            let copy = Evolution { is_copy: true, mapping, ..new_evolution(cx, &table, Duration::ZERO) };
-            cx.state.mapper.write_evolution(cx.sink.connection(), &copy).map(|()| true)
+            let mapping = state.mapper.mapping_of(&table);
+            let copy = Evolution { is_copy: true, mapping, ..new_evolution(state, &table, Duration::ZERO) };
+            state.mapper.write_evolution(sink.connection(), &copy).map(|()| true)
         }
     }
 }
 
 /// Returns true if a source table is mirrored as an overlay, the only kind that cannot be altered.
-pub fn is_overlay(cx: &Context, table: &str) -> bool {
-    cx.state.tables.position(table).is_some_and(|index| !cx.sink.can_alter(&cx.state.tables[index].name))
+pub fn is_overlay(sink: &dyn Sink, tables: &Tables, table: &str) -> bool {
+    tables.position(table).is_some_and(|index| !sink.can_alter(&tables[index].name))
 }
 
 /// Ends the evolutions of renamed tables. A record identifies its table by name, and another table
 /// may have that name after this commit.
-pub fn end_for_renamed_tables(cx: &mut Context, changes: &[TableChange]) -> Result<()> {
+pub fn end_for_renamed_tables(
+    sink: &mut dyn Sink,
+    state: &mut MirrorState,
+    rejects: &Rejects,
+    changes: &[TableChange],
+) -> Result<()> {
     for change in changes {
         let (Some(before), Some(after)) = (&change.before, &change.after) else { continue };
         let is_renamed = |one: &Evolution| !one.is_view && !before.eq_ignore_ascii_case(&after.name);
-        let Some(evolution) = cx.state.mapper.evolution_of(before).filter(is_renamed) else { continue };
+        let Some(evolution) = state.mapper.evolution_of(before).filter(is_renamed) else { continue };
         let stage = match evolution.stage {
             Stage::Building => Stage::Failed(format!("the source has renamed {before} to {}", after.name)),
             Stage::Kept => Stage::Done,
             _ => continue,
         };
-        drop_shadow(cx, before)?;
-        cx.state.mapper.write_evolution(cx.sink.connection(), &Evolution { stage, ..evolution })?;
+        drop_shadow(sink, state, rejects, before)?;
+        state.mapper.write_evolution(sink.connection(), &Evolution { stage, ..evolution })?;
     }
     Ok(())
 }
 
 /// Drops the shadow, or the kept old version, of a table or view.
-pub fn drop_shadow(cx: &mut Context, table: &str) -> Result<()> {
-    match cx.state.mapper.evolution_of(table) {
-        Some(one) if one.is_view => cx.state.views.remove(&mut *cx.sink, &one.shadow_name()).map(drop),
-        Some(one) => loader::drop_table(cx, &one.shadow_name()),
+pub fn drop_shadow(sink: &mut dyn Sink, state: &mut MirrorState, rejects: &Rejects, table: &str) -> Result<()> {
+    match state.mapper.evolution_of(table) {
+        Some(one) if one.is_view => state.views.remove(sink, &one.shadow_name()).map(drop),
+        Some(one) => loader::drop_table(sink, state, rejects, &one.shadow_name()),
         None => Ok(()),
     }
 }

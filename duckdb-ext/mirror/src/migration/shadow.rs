@@ -10,17 +10,15 @@ use std::time::{Duration, Instant};
 use maniac_base::Version;
 use maniac_host::Session;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::MirrorTable;
-use maniac_model::source::{Commit, Reader, Row};
+use maniac_model::schema::{MirrorTable, OnMismatch};
+use maniac_model::source::{Commit, Reader, Row, Source};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::netting::{Net, NetTable, net};
 use maniac_sink::upsert::Outcome;
-use maniac_sink::{Connection, RowsJob};
+use maniac_sink::{Connection, RowsJob, Sink};
 
-use crate::apply::context::Context;
 use crate::load::copy::{prefer_order, widen};
-use crate::load::expressions::bind;
-use crate::load::rejects::{Resolution, make_fit};
+use crate::load::rejects::{Rejects, Resolution, make_fit};
 use crate::load::transform::{reject_failed_rows, transform};
 use crate::load::whole_rows::complete;
 
@@ -39,6 +37,8 @@ pub struct Shadow {
     /// The source rows read by the current fill or verification.
     pub rows_read: u64,
     phase: Phase,
+    source: Arc<dyn Source>,
+    on_mismatch: OnMismatch,
 }
 
 enum Phase {
@@ -69,9 +69,15 @@ pub enum StepOutcome {
 
 impl Shadow {
     /// Creates a shadow. `exists` says that its table already has the rows of `version`.
-    pub fn new(table: MirrorTable, version: Version, exists: bool) -> Shadow {
+    pub fn new(
+        table: MirrorTable,
+        version: Version,
+        exists: bool,
+        source: Arc<dyn Source>,
+        on_mismatch: OnMismatch,
+    ) -> Shadow {
         let phase = if exists { Phase::Following { is_checked: false } } else { Phase::Empty };
-        Shadow { table, version, rows_read: 0, phase }
+        Shadow { table, version, rows_read: 0, phase, source, on_mismatch }
     }
 
     pub fn phase_name(&self) -> &'static str {
@@ -82,32 +88,30 @@ impl Shadow {
         }
     }
 
-    /// Runs one step in the current transaction. After a failure, the shadow must be discarded.
-    pub fn step(&mut self, cx: &mut Context) -> Result<StepOutcome> {
+    /// Runs one step in the current transaction. `applied` is the mirror's version. After a
+    /// failure, the shadow must be discarded.
+    pub fn step(&mut self, sink: &mut dyn Sink, rejects: &mut Rejects, applied: Version) -> Result<StepOutcome> {
         // A step that sets no phase restarts the shadow.
         match std::mem::replace(&mut self.phase, Phase::Empty) {
             Phase::Empty => {
-                let Connection { session, target, .. } = cx.sink.connection();
-                cx.rejects.delete(session, target, &self.table.name)?;
-                self.create_table(cx)?;
-                self.phase = Phase::Filling(self.reader(cx)?);
+                rejects.delete(sink.connection(), &self.table.name)?;
+                sink.drop_table(&self.table.name, true)?;
+                sink.create_table(&self.table, &self.source.scan(self.version, &self.table.source)?)?;
+                self.phase = Phase::Filling(self.reader()?);
                 Ok(StepOutcome::Created)
             }
-            Phase::Filling(reader) => self.fill(cx, reader),
-            Phase::Following { is_checked } => self.follow(cx, is_checked),
-            Phase::Checking(reader, checksum) => self.check(cx, reader, checksum).map(|()| StepOutcome::Advanced),
+            Phase::Filling(reader) => self.fill(sink, rejects, reader),
+            Phase::Following { is_checked } => self.follow(sink, rejects, applied, is_checked),
+            Phase::Checking(reader, checksum) => {
+                self.check(sink.connection(), reader, checksum).map(|()| StepOutcome::Advanced)
+            }
         }
     }
 
-    fn create_table(&self, cx: &mut Context) -> Result<()> {
-        cx.sink.drop_table(&self.table.name, true)?;
-        cx.sink.create_table(&self.table, &cx.source.scan(self.version, &self.table.source)?)
-    }
-
-    fn reader(&mut self, cx: &Context) -> Result<Box<dyn Reader>> {
+    fn reader(&mut self) -> Result<Box<dyn Reader>> {
         self.rows_read = 0;
         let all: Vec<usize> = (0..self.table.columns.len()).collect();
-        Ok(cx.source.scan(self.version, &self.table.source)?.reader(&all))
+        Ok(self.source.scan(self.version, &self.table.source)?.reader(&all))
     }
 
     /// Reads the rows for one step. An empty result marks the end of the table.
@@ -131,45 +135,43 @@ impl Shadow {
 
     /// Applies the mismatch policy. Returns false if it has widened a column, in which case the
     /// table must be recreated.
-    fn resolve_mismatches(&mut self, cx: &mut Context, changes: &mut NetTable) -> Result<bool> {
-        cx.sink.choose_storage(&self.table, changes)?;
-        let Connection { session, target, .. } = cx.sink.connection();
-        let resolution = cx.rejects.resolve_mismatches(
-            session,
-            target,
-            &self.table,
-            changes,
-            cx.options.on_mismatch,
-            self.version,
-        )?;
+    fn resolve_mismatches(
+        &mut self,
+        sink: &mut dyn Sink,
+        rejects: &mut Rejects,
+        changes: &mut NetTable,
+    ) -> Result<bool> {
+        sink.choose_storage(&self.table, changes)?;
+        let Connection { session, target, .. } = sink.connection();
+        let resolution =
+            rejects.resolve_mismatches(sink.connection(), &self.table, changes, self.on_mismatch, self.version)?;
         let Resolution::Widen(columns) = resolution else { return Ok(true) };
-        widen(target, cx.source, self.version, &mut self.table, &columns, cx.options.on_mismatch)?;
-        bind(session, target, &mut self.table).map(|()| false)
+        widen(session, target, &*self.source, self.version, &mut self.table, &columns, self.on_mismatch).map(|()| false)
     }
 
-    fn fill(&mut self, cx: &mut Context, mut reader: Box<dyn Reader>) -> Result<StepOutcome> {
+    fn fill(&mut self, sink: &mut dyn Sink, rejects: &mut Rejects, mut reader: Box<dyn Reader>) -> Result<StepOutcome> {
         let mut rows = self.read(&mut *reader)?;
         if rows.changes.is_empty() {
-            self.sort(cx)?;
-            cx.sink.filled(&self.table, self.rows_read)?;
+            self.sort(sink.connection())?;
+            sink.filled(&self.table, self.rows_read)?;
             self.phase = Phase::Following { is_checked: false };
-        } else if self.resolve_mismatches(cx, &mut rows)? {
-            let Connection { session, target, .. } = cx.sink.connection();
+        } else if self.resolve_mismatches(sink, rejects, &mut rows)? {
+            let Connection { session, target, .. } = sink.connection();
             let (table, job) = (&self.table, RowsJob::take(&self.table, &mut rows));
-            reject_failed_rows(session, target, table, cx.rejects, cx.options.on_mismatch, self.version, &|| {
+            reject_failed_rows(session, target, table, rejects, self.on_mismatch, self.version, &|| {
                 Ok(job.register(session))
             })?;
             let (_handle, from) = job.register(session);
             let fill = sql!("INSERT INTO {} FROM {}", target.table(&table.name), table.rows_of(&from));
-            cx.sink.fill(table, cx.source, self.version, &fill)?;
+            sink.fill(table, &*self.source, self.version, &fill)?;
             self.phase = Phase::Filling(reader);
         }
         Ok(StepOutcome::Advanced)
     }
 
     /// Sorts the rows as the mapping asks, unless the sink sorts them itself.
-    fn sort(&self, cx: &mut Context) -> Result<()> {
-        let Connection { session, target, .. } = cx.sink.connection();
+    fn sort(&self, connection: &Connection) -> Result<()> {
+        let Connection { session, target, .. } = connection;
         let order = self.table.projection.as_ref().and_then(|projection| projection.order());
         let Some(order) = order.filter(|_| !target.has_layouts()) else { return Ok(()) };
         let (name, columns) = (target.table(&self.table.name), self.positional_names());
@@ -179,57 +181,55 @@ impl Shadow {
         session.run(&sql!("CREATE OR REPLACE TABLE {name} ({}) AS {sorted}", names.iter().joined(", "))).map(drop)
     }
 
-    fn follow(&mut self, cx: &mut Context, is_checked: bool) -> Result<StepOutcome> {
-        let (commits, has_all) = self.commits(cx)?;
+    fn follow(
+        &mut self,
+        sink: &mut dyn Sink,
+        rejects: &mut Rejects,
+        applied: Version,
+        is_checked: bool,
+    ) -> Result<StepOutcome> {
+        let (commits, has_all) = self.commits(applied)?;
         let is_ours = |name: &String| name.eq_ignore_ascii_case(&self.table.source);
         let mut altered = commits.iter().flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
         if altered.any(|change| change.before.iter().chain(change.after.as_ref().map(|after| &after.name)).any(is_ours))
         {
             return Ok(StepOutcome::Outdated);
         }
-        let is_unclear = |commit: &Commit| commit.unreadable.is_some() || commit.version > cx.state.version;
+        let is_unclear = |commit: &Commit| commit.unreadable.is_some() || commit.version > applied;
         if commits.iter().any(|commit| is_unclear(commit) || commit.unfollowed().any(is_ours)) {
             return Ok(StepOutcome::Outdated);
         }
         let changes = net(&commits).into_iter().find(|(table, _)| is_ours(table));
-        self.version = commits.last().filter(|_| !has_all).map_or(cx.state.version, |last| last.version);
+        self.version = commits.last().filter(|_| !has_all).map_or(applied, |last| last.version);
         if let Some((_, mut changes)) = changes {
-            complete(cx.source, &self.table, cx.sink.is_composite(&self.table.name), &mut changes, self.version)?;
-            if !self.resolve_mismatches(cx, &mut changes)? {
+            complete(&*self.source, &self.table, sink.is_composite(&self.table.name), &mut changes, self.version)?;
+            if !self.resolve_mismatches(sink, rejects, &mut changes)? {
                 return Ok(StepOutcome::Advanced);
             }
-            let Connection { session, target, .. } = cx.sink.connection();
-            let _handle = transform(
-                session,
-                target,
-                &self.table,
-                cx.rejects,
-                &mut changes,
-                cx.options.on_mismatch,
-                self.version,
-            )?;
-            if cx.sink.write(&self.table, &changes)? != Outcome::Applied {
+            let _handle =
+                transform(sink.connection(), &self.table, rejects, &mut changes, self.on_mismatch, self.version)?;
+            if sink.write(&self.table, &changes)? != Outcome::Applied {
                 return Err(Error::source(format!("the rows of {} do not match the source", self.table.name)));
             }
         }
         self.phase = match has_all && !is_checked {
-            true => Phase::Checking(self.reader(cx)?, Checksum::default()),
+            true => Phase::Checking(self.reader()?, Checksum::default()),
             false => Phase::Following { is_checked },
         };
         Ok(if has_all && is_checked { StepOutcome::Ready } else { StepOutcome::Advanced })
     }
 
     /// Returns the commits for one step, and whether they reach the mirror's version.
-    fn commits(&self, cx: &Context) -> Result<(Vec<Commit>, bool)> {
+    fn commits(&self, applied: Version) -> Result<(Vec<Commit>, bool)> {
         let name = self.table.source.clone();
         let wanted = Arc::new(move |table: &str| table.eq_ignore_ascii_case(&name));
         let (began, mut commits) = (Instant::now(), Vec::new());
-        let mut stream = cx.source.commits(self.version, wanted.clone())?;
+        let mut stream = self.source.commits(self.version, wanted.clone())?;
         while let Some(commit) =
             stream.next(&mut |_, table, extent| wanted(table) && extent.bytes <= MAX_FOLLOWED_BYTES)?
-            && commit.first <= cx.state.version
+            && commit.first <= applied
         {
-            let is_last = commit.version >= cx.state.version;
+            let is_last = commit.version >= applied;
             commits.push(commit);
             if is_last || began.elapsed() >= STEP_DURATION {
                 return Ok((commits, is_last));
@@ -238,11 +238,11 @@ impl Shadow {
         Ok((commits, true))
     }
 
-    fn check(&mut self, cx: &Context, mut reader: Box<dyn Reader>, expected: Checksum) -> Result<()> {
-        let Connection { session, target, .. } = cx.sink.connection();
+    fn check(&mut self, connection: &Connection, mut reader: Box<dyn Reader>, expected: Checksum) -> Result<()> {
+        let Connection { session, target, .. } = connection;
         let mut rows = self.read(&mut *reader)?;
         if !rows.changes.is_empty() {
-            make_fit(&self.table, &mut rows, cx.options.on_mismatch);
+            make_fit(&self.table, &mut rows, self.on_mismatch);
             let (_handle, from) = RowsJob::take(&self.table, &mut rows).register(session);
             let more = self.checksum(session, &self.table.rows_of(&from))?;
             self.phase = Phase::Checking(reader, Checksum(expected.0 + more.0, expected.1 + more.1));

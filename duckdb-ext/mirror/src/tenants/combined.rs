@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
+use maniac_host::Session;
 use maniac_host::sessions::Lease;
 use maniac_host::sessions::Sessions;
-use maniac_host::{Session, columns};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Names, STATE_TABLE};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
@@ -193,7 +193,7 @@ fn cast(name: &str, own: &str, types: &BTreeSet<&str>) -> Option<Sql> {
 
 /// Returns a mirror's tables, including stopped ones. There are none before its initial load.
 fn read_tables(session: &Session, target: &Target) -> Result<Vec<Table>> {
-    let exists = |name: &str| columns(session, &target.catalog, &target.schema, name).is_some();
+    let exists = |name: &str| target.columns(session, name).is_some();
     if !exists(STATE_TABLE) {
         return Ok(Vec::new());
     }

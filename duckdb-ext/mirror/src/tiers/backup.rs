@@ -1,18 +1,17 @@
 //! Keeps a backup of the hot tier's definition and histories in the lake.
 
-use maniac_host::columns;
 use maniac_model::error::Result;
 use maniac_model::schema::{BACKUP_TABLE, STATE_TABLE};
-use maniac_sink::{Connection, Target, state};
+use maniac_sink::{Connection, Sink, Target, state};
 
 use crate::apply::applier::Applier;
-use crate::apply::context::Context;
 use crate::apply::history;
+use crate::apply::state::MirrorState;
 use crate::bootstrap::predecessor::Definition;
 
 pub fn update(applier: &mut Applier, hot: &Target) -> Result<()> {
     applier.reconcile()?;
-    if applier.transaction(|cx| write_backup(cx, hot))? {
+    if applier.transaction(|cx| write_backup(cx.sink, cx.state, hot))? {
         applier.context().sink.invalidate();
         applier.committed_schema_change();
     }
@@ -20,23 +19,22 @@ pub fn update(applier: &mut Applier, hot: &Target) -> Result<()> {
 }
 
 /// Returns true if it has changed the lake.
-fn write_backup(cx: &mut Context, hot: &Target) -> Result<bool> {
-    let Connection { session, target, .. } = cx.sink.connection();
-    if columns(session, &hot.catalog, &hot.schema, STATE_TABLE).is_none() {
+fn write_backup(sink: &mut dyn Sink, state: &MirrorState, hot: &Target) -> Result<bool> {
+    let Connection { session, target, .. } = sink.connection();
+    if hot.columns(session, STATE_TABLE).is_none() {
         return Ok(false);
     }
     let current = Definition::read(session, hot, state::read(session, hot)?.version)?;
-    let saved = Definition::read(session, target, cx.state.version)?;
+    let saved = Definition::read(session, target, state.version)?;
     let histories = current.histories(session, hot);
     let (since, is_same) = (saved.version, Definition { version: current.version, ..saved } == current);
     if is_same && (histories.is_empty() || since == current.version && Definition::backup(session, target)?.is_some()) {
         return Ok(false);
     }
     let tables = state::read_tables(session, hot)?;
-    cx.sink.check_owner()?;
+    sink.check_owner()?;
     for (table, history) in histories {
-        if cx
-            .state
+        if state
             .tables
             .iter()
             .all(|own| !own.name.eq_ignore_ascii_case(&history.name) && own.history() != Some(&history))
@@ -45,11 +43,11 @@ fn write_backup(cx: &mut Context, hot: &Target) -> Result<bool> {
                 .position(table)
                 .filter(|_| is_same && since <= current.version)
                 .map(|index| tables[index].key_list());
-            history::copy_from(cx, hot, &history, keys.map(|keys| (keys, since)))?;
+            history::copy_from(sink, hot, &history, keys.map(|keys| (keys, since)))?;
         }
     }
-    state::write_document(cx.sink.connection(), BACKUP_TABLE, &current)?;
-    cx.set_commit_message("hot tier backed up").map(|()| true)
+    state::write_document(sink.connection(), BACKUP_TABLE, &current)?;
+    sink.set_commit_message("hot tier backed up", Some(state.version)).map(|()| true)
 }
 
 /// Returns the tables that make up the backup.

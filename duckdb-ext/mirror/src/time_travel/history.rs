@@ -2,7 +2,7 @@
 //! current.
 
 use maniac_base::Version;
-use maniac_host::{Session, columns};
+use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{History, MirrorTable};
 use maniac_model::sql::{Joined, Sql, ident, sql};
@@ -35,7 +35,7 @@ pub fn rows_at(target: &Target, table: &MirrorTable, history: &History, at: Vers
 
 /// Fails if `name` is a history whose table or mapping is gone, because its key is then unknown.
 pub fn refuse_ended(session: &Session, target: &Target, name: &str) -> Result<()> {
-    let found = columns(session, &target.catalog, &target.schema, name).unwrap_or_default();
+    let found = target.columns(session, name).unwrap_or_default();
     let has = |names: [&str; 2]| names.iter().all(|name| found.iter().any(|(column, _)| column == name));
     if has(["to_version", "is_last"]) || has(["deleted_at", "deleted_version"]) {
         return Err(Error::input(format!("{name} is no longer kept by a mapping: query it as it is, by its versions")));

@@ -13,7 +13,7 @@ use maniac_sink::{Target, state};
 use parking_lot::Mutex;
 
 use crate::load::copy::{CopyJob, widen};
-use crate::load::expressions::{bind, form};
+use crate::load::expressions::form;
 use crate::mirror::Mirror;
 use crate::time_travel::history;
 
@@ -165,8 +165,7 @@ impl PastTables {
             return Ok(self.tables[index].columns != read.table.columns);
         }
         let table = self.tables.table(index);
-        widen(&self.target, &*self.source, self.at, table, &columns, self.on_mismatch)?;
-        bind(session, &self.target, table)?;
+        widen(session, &self.target, &*self.source, self.at, table, &columns, self.on_mismatch)?;
         Ok(true)
     }
 }

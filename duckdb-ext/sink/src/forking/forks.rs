@@ -41,7 +41,7 @@ impl Forks {
     /// Loads the list of forks from the mirror's schema.
     pub fn read(&mut self, Connection { session, target, .. }: &Connection) -> Result<()> {
         self.list.clear();
-        if columns(session, &target.catalog, &target.schema, FORKS_TABLE).is_none() {
+        if target.columns(session, FORKS_TABLE).is_none() {
             return Ok(());
         }
         let rows = session.query(&sql!(
@@ -178,7 +178,7 @@ impl ForkEntry {
         if !with_rows.is_empty() {
             // Use the delta's columns after `GONE`. The table may have gained columns since the
             // fork.
-            let columns = columns(session, &target.catalog, &target.schema, &kept).unwrap_or_default();
+            let columns = target.columns(session, &kept).unwrap_or_default();
             let columns: Vec<Sql> = columns.into_iter().skip(1).map(|(name, _)| ident(&name)).collect();
             let (names, key, kept) = (columns.iter().joined(", "), table.key_list(), target.table(&kept));
             // The anti join keeps only the first saved version of each row.

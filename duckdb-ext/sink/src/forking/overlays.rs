@@ -37,7 +37,7 @@ pub struct Overlays {
 impl Overlays {
     /// Loads the list of overlays from the mirror's schema.
     pub fn read(Connection { session, target, .. }: &Connection) -> Result<Overlays> {
-        if columns(session, &target.catalog, &target.schema, OVERLAYS_TABLE).is_none() {
+        if target.columns(session, OVERLAYS_TABLE).is_none() {
             return Ok(Overlays::default());
         }
         let rows = session.query(&sql!(

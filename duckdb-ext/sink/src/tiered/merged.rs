@@ -21,7 +21,7 @@ use crate::key_filter::KeyFilter;
 use crate::ranges::Ranges;
 use crate::tiered::{LakeInventory, LakeTable, READ_FILTER, TieringKey, time_position, time_within};
 use crate::{Connection, Target};
-use maniac_host::{Session, columns};
+use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, STATE_TABLE, Step, TIERS_TABLE, typed_literal};
 use maniac_model::source::Value;
@@ -69,7 +69,7 @@ struct MarkedKey {
 impl MergedTable {
     /// Reads the mirror's merged tables, by name.
     pub fn read(Connection { session, target, .. }: &Connection) -> Result<BTreeMap<String, MergedTable>> {
-        if columns(session, &target.catalog, &target.schema, TIERS_TABLE).is_none() {
+        if target.columns(session, TIERS_TABLE).is_none() {
             return Ok(BTreeMap::new());
         }
         let rows = session.query(&sql!("SELECT table_name, parts FROM {}", target.table(TIERS_TABLE)))?;

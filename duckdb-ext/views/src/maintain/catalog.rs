@@ -3,7 +3,7 @@
 //! Plans are not stored, because they depend on the version of DuckDB.
 
 use maniac_base::Version;
-use maniac_host::{Session, columns};
+use maniac_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::VIEWS_TABLE;
 use maniac_model::sql::{Joined, Sql, literal, sql};
@@ -43,7 +43,7 @@ const COLUMNS: &str = "place BIGINT, view_name VARCHAR, query VARCHAR, kept_in V
 /// Returns true if the mirror has the table of view definitions.
 pub fn has_catalog(connection: &Connection) -> bool {
     let Connection { session, target, .. } = connection;
-    columns(session, &target.catalog, &target.schema, VIEWS_TABLE).is_some()
+    target.columns(session, VIEWS_TABLE).is_some()
 }
 
 pub fn create(session: &Session, target: &Target) -> Result<()> {

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use maniac_host::columns;
 use maniac_model::schema::{MirrorColumn, MirrorTable, Tables};
 use maniac_sink::Connection;
 
@@ -17,7 +16,7 @@ pub fn with_histories(connection: &Connection, tables: &Tables) -> Vec<Arc<Mirro
 /// mappings may have left additional ones.
 pub fn history_of(Connection { session, target, .. }: &Connection, table: &MirrorTable) -> Option<MirrorTable> {
     let name = table.history()?.name.clone();
-    let found = columns(session, &target.catalog, &target.schema, &name)?;
+    let found = target.columns(session, &name)?;
     let column = |(name, _)| MirrorColumn { name, ..MirrorColumn::default() };
     let (mut columns, mut key): (Vec<MirrorColumn>, _) = (found.into_iter().map(column).collect(), Vec::new());
     for of_key in table.key_columns() {

@@ -10,7 +10,6 @@ use super::step::Step;
 use crate::plan::step_plan::Class;
 use crate::plan::view_plan::{Mode, ViewPlan};
 use maniac_base::Version;
-use maniac_host::columns;
 use maniac_model::backoff::Backoff;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, sql};
@@ -356,5 +355,5 @@ fn stored_steps(plan: &ViewPlan, target: &Target) -> Vec<StoredStep> {
 /// Returns true if `name` is a table, and not a view, in the mirror's schema.
 fn is_table(connection: &Connection, name: &str) -> bool {
     let Connection { session, target, .. } = connection;
-    columns(session, &target.catalog, &target.schema, name).is_some()
+    target.columns(session, name).is_some()
 }
