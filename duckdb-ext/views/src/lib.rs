@@ -13,6 +13,8 @@
 #![warn(missing_docs)]
 
 mod decompose;
+#[cfg(test)]
+mod fixtures;
 mod maintain;
 mod parse;
 mod plan;

@@ -40,3 +40,6 @@ pub fn decompose(planner: &Planner<'_>, statement: &Json, columns: &[Column], pr
     let rows = lowering.query(select)?;
     lowering.steps.finish(rows)
 }
+
+#[cfg(test)]
+mod tests;
