@@ -22,7 +22,6 @@ use crate::apply::mapper::Mapper;
 pub struct Definition {
     /// The version that the mappings were written for, and that the histories have reached.
     pub version: u64,
-    #[serde(deserialize_with = "maniac_model::config::aliases::stored_mappings")]
     pub mappings: Mappings,
     pub lineage: Lineage,
     pub views: ViewDefinitions,
@@ -54,9 +53,7 @@ impl Definition {
     /// Returns the histories that exist in `target`, each with the name of its source table.
     pub fn histories(&self, session: &Session, target: &Target) -> Vec<(&str, History)> {
         let histories = self.mappings.iter().filter_map(|(table, mapping)| Some((table, mapping.history().ok()??)));
-        histories
-            .filter(|(_, history)| columns(session, &target.catalog, &target.schema, &history.name).is_some())
-            .collect()
+        histories.filter(|(_, history)| target.columns(session, &history.name).is_some()).collect()
     }
 }
 
