@@ -6,7 +6,7 @@ import unittest
 
 ROOT = pathlib.Path(__file__).parent.parent
 OS = ROOT / "shared/disk/src/os"
-SOURCES = ("shared/*/src", "duckdb-ext/src", "duckdb-ext/*/src", "sqlite-ext/src", "clients/c/src")
+SOURCES = ("shared/*/src", "duckdb-ext/src", "duckdb-ext/*/src", "sqlite-ext/src", "sqlite-ext/*/src", "clients/c/src")
 SPECIFIC = re.compile(r'\b(?:libc|rustix|nix|memmap2|getrandom)::|\bos::(?:unix|linux|fd)\b|"/(?:proc|sys|dev)/')
 UNIT_TESTS = re.compile(r"#\[cfg\(test\)\]\s*(?:#\[.*\]\s*)*mod \w+ \{")
 

@@ -1,117 +1,117 @@
-//! Finds the store that a connection has open.
+//! Finds the store that a connection has open, and presents it to merges, migrations and routing.
 
 #![allow(unsafe_code)]
 
-use std::ffi::{CStr, CString};
+use std::ffi::CString;
 use std::ptr::null_mut;
-use std::time::Duration;
+use std::sync::Arc;
 
-use maniac_connection::BranchWriter;
+use maniac_base::{BranchId, Version};
+use maniac_connection::Process;
+use maniac_router::Router;
+use maniac_sqlite_host::{Branch, HostError, Vfs};
+use maniac_store::Snapshot;
 use rusqlite::{Connection, ffi};
 
 use crate::errors::{VfsError, VfsResult};
-use crate::vfs::{self, Database, PROCESS, database_of};
+use crate::last_error::{id_of, with_vfs_message};
+use crate::session::Session;
+use crate::vfs::{self, PROCESS, session_of};
 
 /// Runs `call` with the connection's store: `main` if that is a store, or else the first attached
-/// one.
-///
-/// # Safety
-/// `db` is an open connection, and the call comes from one of its functions or virtual tables.
-pub unsafe fn with_database<T>(
-    db: *mut ffi::sqlite3,
-    call: impl FnOnce(&mut Database) -> VfsResult<T>,
-) -> VfsResult<T> {
-    // SAFETY: guaranteed by the caller; a connection's files are used by the thread that is inside
-    // the connection, and no other reference to the database is held while SQL functions run.
-    unsafe {
-        let schema = schema_of(db)?;
-        let database = CString::new(schema).ok().and_then(|name| database_named(db, &name));
-        let database = database.ok_or_else(no_store)?;
-        database.store().cluster_node().wait_for_pending()?;
-        call(database)
-    }
+/// one. `call` must run no statement on the connection.
+pub fn with_session<T>(db: &Connection, call: impl FnOnce(&mut Session) -> VfsResult<T>) -> VfsResult<T> {
+    // SAFETY: a `Connection` is not shared between threads, and no statement runs inside `call`, so
+    // there is no other reference to the session.
+    let session = unsafe { session_of(file_of(db, &schema_of(db)?)) }.ok_or_else(no_store)?;
+    session.database.store().cluster_node().wait_for_pending()?;
+    call(session)
 }
 
-/// Returns the schema name of the database that [`with_database`] uses.
-///
-/// # Safety
-/// As for [`with_database`].
-pub unsafe fn schema_of(db: *mut ffi::sqlite3) -> VfsResult<String> {
-    // SAFETY: guaranteed by the caller.
-    unsafe {
-        if database_named(db, c"main").is_some() {
-            return Ok("main".into());
-        }
-        let names = schema_names(&Connection::from_handle(db).map_err(VfsError::sql)?).map_err(VfsError::sql)?;
-        let is_store =
-            |name: &String| CString::new(name.as_str()).is_ok_and(|name| database_named(db, &name).is_some());
-        names.into_iter().find(is_store).ok_or_else(no_store)
+/// Returns the schema name of the database that [`with_session`] uses.
+pub fn schema_of(db: &Connection) -> VfsResult<String> {
+    // SAFETY: the file is null or open, and the reference ends at once.
+    let is_store = |name: &str| unsafe { session_of(file_of(db, name)) }.is_some();
+    if is_store("main") {
+        return Ok("main".into());
     }
+    let mut query = db.prepare("SELECT name FROM main.pragma_database_list")?;
+    let names: Vec<String> = query.query_map((), |row| row.get(0))?.collect::<Result<_, _>>()?;
+    names.into_iter().find(|name| is_store(name)).ok_or_else(no_store)
 }
 
 fn no_store() -> VfsError {
-    let message = "this connection has no store open; open one with file:NAME.maniac?vfs=maniac";
-    VfsError::input(message)
+    VfsError::input("this connection has no store open; open one with file:NAME.maniac?vfs=maniac")
 }
 
-unsafe fn database_named<'a>(db: *mut ffi::sqlite3, schema: &CStr) -> Option<&'a mut Database> {
+/// Returns the file of a database, or null if there is none.
+fn file_of(db: &Connection, schema: &str) -> *mut ffi::sqlite3_file {
     let mut file: *mut ffi::sqlite3_file = null_mut();
-    // SAFETY: guaranteed by the caller.
+    let Ok(schema) = CString::new(schema) else { return file };
+    // SAFETY: the connection is open. This control writes one pointer if it succeeds.
     unsafe {
-        let out = (&raw mut file).cast();
-        let code = ffi::sqlite3_file_control(db, schema.as_ptr(), ffi::SQLITE_FCNTL_FILE_POINTER, out);
-        if code == ffi::SQLITE_OK { database_of(file) } else { None }
+        ffi::sqlite3_file_control(db.handle(), schema.as_ptr(), ffi::SQLITE_FCNTL_FILE_POINTER, (&raw mut file).cast())
+    };
+    file
+}
+
+/// Returns the branch that a function works on. Fails unless the connection's `main` is a store,
+/// and has no open transaction.
+pub fn branch_of(db: &Connection, function: &str) -> VfsResult<Branch> {
+    let refuse = |reason| Err(VfsError::input(format!("{function} {reason}")));
+    if schema_of(db)? != "main" {
+        return refuse("works on the connection's main database; open the branch itself");
     }
+    with_session(db, |Session { database, .. }| {
+        if !db.is_autocommit() || database.has_write_transaction() {
+            return refuse("is a transaction of its own, and cannot run inside another one");
+        }
+        Ok(Branch { vfs: &StoreVfs, store: database.store().clone(), id: database.branch() })
+    })
 }
 
-fn schema_names(connection: &Connection) -> rusqlite::Result<Vec<String>> {
-    connection.prepare("SELECT name FROM main.pragma_database_list")?.query_map((), |row| row.get(0))?.collect()
+/// Describes the connection's current state to the router.
+pub fn router_of(db: &Connection) -> VfsResult<Router<'_>> {
+    let is_attached = schema_of(db)? != "main";
+    with_session(db, |session| {
+        let is_writing = session.database.has_write_transaction();
+        let is_at_fixed_version = session.database.is_at_fixed_version;
+        Ok(Router { db, vfs: &StoreVfs, state: session.router()?, is_attached, is_writing, is_at_fixed_version })
+    })
 }
 
-/// Runs `call` with the store of a connection that the current thread is using.
-pub fn with_database_of<T>(db: &Connection, call: impl FnOnce(&mut Database) -> VfsResult<T>) -> VfsResult<T> {
-    // SAFETY: a `Connection` is open and is not shared between threads. Callers run no statement
-    // inside `call`, so there is no other reference to the database.
-    unsafe { with_database(db.handle(), call) }
-}
+/// The `maniac` VFS, as the crates below the shell see it.
+pub struct StoreVfs;
 
-/// Returns false if the connection's store is an attached database. Fails if it has no store.
-pub fn is_main_a_store(db: &Connection) -> VfsResult<bool> {
-    // SAFETY: the connection is open.
-    Ok(unsafe { schema_of(db.handle()) }? == "main")
-}
-
-/// Returns true if the running statement is interrupted. Before SQLite 3.41, that shows only in the
-/// parser, which then rejects even an empty statement.
-pub fn is_interrupted(db: &Connection) -> bool {
-    let mut statement = null_mut();
-    // SAFETY: the connection is open. Empty SQL creates no statement to finalize.
-    unsafe {
-        vfs::is_interrupted(db.handle())
-            || ffi::sqlite3_prepare_v2(db.handle(), c" ".as_ptr(), -1, &mut statement, null_mut())
-                == ffi::SQLITE_INTERRUPT
+impl Vfs for StoreVfs {
+    fn process(&self) -> &Arc<Process> {
+        &PROCESS
     }
-}
 
-/// Fails unless the connection's `main` is a store, and has no open transaction.
-pub fn check_own_transaction(db: &Connection, function: &str) -> VfsResult<()> {
-    if !is_main_a_store(db)? {
-        return Err(VfsError::input(format!(
-            "{function} works on the connection's main database; open the branch itself"
-        )));
+    fn snapshot(&self, db: &Connection) -> Result<Snapshot, HostError> {
+        Ok(with_session(db, |session| session.database.snapshot())?)
     }
-    if !db.is_autocommit() || with_database_of(db, |database| Ok(database.has_write_transaction()))? {
-        return Err(VfsError::input(format!(
-            "{function} is a transaction of its own, and cannot run inside another one"
-        )));
-    }
-    Ok(())
-}
 
-/// Takes the write lock of the connection's branch, within the connection's busy timeout.
-pub fn lock_branch(db: &Connection, should_continue: &dyn Fn() -> bool) -> VfsResult<BranchWriter> {
-    let timeout =
-        Duration::from_millis(db.pragma_query_value(None, "busy_timeout", |row| row.get::<_, u32>(0))?.into());
-    let (store, branch) = with_database_of(db, |database| Ok((database.store().clone(), database.branch())))?;
-    Ok(BranchWriter::lock(&PROCESS, &store, branch, timeout, &|| !should_continue())?)
+    fn set_merged(&self, db: &Connection, merged: Option<(BranchId, Version)>) -> Result<(), HostError> {
+        Ok(with_session(db, |session| {
+            session.database.set_merged(merged);
+            Ok(())
+        })?)
+    }
+
+    fn execute(&self, db: &Connection, sql: &str) -> Result<(), HostError> {
+        Ok(with_vfs_message(id_of(db), || db.execute_batch(sql))?)
+    }
+
+    /// Before SQLite 3.41, an interrupt shows only in the parser, which then rejects even an empty
+    /// statement.
+    fn is_interrupted(&self, db: &Connection) -> bool {
+        let mut statement = null_mut();
+        // SAFETY: the connection is open. Empty SQL creates no statement to finalize.
+        unsafe {
+            vfs::is_interrupted(db.handle())
+                || ffi::sqlite3_prepare_v2(db.handle(), c" ".as_ptr(), -1, &mut statement, null_mut())
+                    == ffi::SQLITE_INTERRUPT
+        }
+    }
 }

@@ -68,7 +68,7 @@ fn too_old(version: c_int) -> Option<CString> {
 ///
 /// # Safety
 /// Called by SQLite with a connection and its function table.
-unsafe extern "C" fn auto_init(
+pub unsafe extern "C" fn auto_init(
     db: *mut ffi::sqlite3,
     error: *mut *mut c_char,
     api: *mut ffi::sqlite3_api_routines,

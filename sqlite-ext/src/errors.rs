@@ -2,7 +2,6 @@
 
 #![allow(unsafe_code)]
 
-use std::error::Error;
 use std::ffi::{CString, c_int};
 use std::fmt::Display;
 
@@ -10,8 +9,13 @@ use maniac_base::Kind;
 use maniac_connection::ConnectionError;
 use maniac_follow::FollowError;
 use maniac_history::HistoryError;
+use maniac_merge::MergeError;
+use maniac_migrate::MigrateError;
 use maniac_remote::RemoteError;
+use maniac_router::RouterError;
+use maniac_sqlite_host::HostError;
 use maniac_store::StoreError;
+use maniac_sync::SyncError;
 use rusqlite::ffi;
 
 /// An error with its kind, its SQLite result code and a detailed message.
@@ -56,27 +60,9 @@ impl VfsError {
         self.kind.label(&self.message)
     }
 
-    /// Converts the error of a statement that the extension ran, or of a library without error
-    /// kinds.
-    pub fn sql(error: impl Error + 'static) -> VfsError {
-        let text = error.to_string();
-        let code = (&error as &dyn Error).downcast_ref().and_then(rusqlite::Error::sqlite_error);
-        let (kind, message) = Kind::split_label(&text).unwrap_or((code.map_or(Kind::Input, kind_of), &text));
-        VfsError { code: ffi::SQLITE_ERROR, ..VfsError::new(kind, message) }
-    }
-}
-
-fn kind_of(error: &ffi::Error) -> Kind {
-    match (error.extended_code, error.extended_code & 0xff) {
-        (ffi::SQLITE_BUSY_SNAPSHOT, _) => Kind::Stale,
-        (ffi::SQLITE_IOERR_DATA, _) | (_, ffi::SQLITE_CORRUPT) => Kind::Corrupt,
-        (_, ffi::SQLITE_BUSY | ffi::SQLITE_LOCKED) => Kind::Busy,
-        (_, ffi::SQLITE_INTERRUPT) => Kind::Interrupted,
-        (_, ffi::SQLITE_CANTOPEN) => Kind::NotFound,
-        (_, ffi::SQLITE_READONLY) => Kind::ReadOnly,
-        (_, ffi::SQLITE_IOERR | ffi::SQLITE_NOMEM) => Kind::Unavailable,
-        (_, ffi::SQLITE_FULL) => Kind::Full,
-        _ => Kind::Input,
+    /// Converts the error of a statement that the extension ran.
+    pub fn sql(error: rusqlite::Error) -> VfsError {
+        VfsError { code: ffi::SQLITE_ERROR, ..HostError::from(error).into() }
     }
 }
 
@@ -106,17 +92,17 @@ impl From<ConnectionError> for VfsError {
     }
 }
 
-impl From<FollowError> for VfsError {
-    fn from(error: FollowError) -> VfsError {
-        VfsError::new(error.kind(), &error)
-    }
+macro_rules! convert_with_kind {
+    ($($source:ty),*) => {$(
+        impl From<$source> for VfsError {
+            fn from(error: $source) -> VfsError {
+                VfsError::new(error.kind(), &error)
+            }
+        }
+    )*};
 }
 
-impl From<maniac_sync::SyncError> for VfsError {
-    fn from(error: maniac_sync::SyncError) -> VfsError {
-        VfsError::new(error.kind(), &error)
-    }
-}
+convert_with_kind!(FollowError, HistoryError, MergeError, MigrateError, SyncError);
 
 impl From<rusqlite::Error> for VfsError {
     fn from(error: rusqlite::Error) -> VfsError {
@@ -124,9 +110,24 @@ impl From<rusqlite::Error> for VfsError {
     }
 }
 
-impl From<HistoryError> for VfsError {
-    fn from(error: HistoryError) -> VfsError {
-        VfsError::new(error.kind(), &error)
+impl From<HostError> for VfsError {
+    fn from(error: HostError) -> VfsError {
+        VfsError::new(error.kind, error)
+    }
+}
+
+impl From<VfsError> for HostError {
+    fn from(error: VfsError) -> HostError {
+        HostError { kind: error.kind, message: error.message }
+    }
+}
+
+impl From<RouterError> for VfsError {
+    fn from(error: RouterError) -> VfsError {
+        match error {
+            RouterError::Sql(error) => error.into(),
+            RouterError::Store(error) => error.into(),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use maniac_diff::DiffError;
 use maniac_sqlite_format::FormatError;
 use maniac_store::StoreError;
 
-/// An error in reading, comparing or merging versions of a store.
+/// An error in reading or comparing versions of a store.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum HistoryError {
@@ -45,19 +45,6 @@ pub enum HistoryError {
     /// Change events have stopped before a version that is not completely readable.
     #[error("the events stop before version {version} until a commit repairs {what}: {reason}")]
     EventsDeferred { version: Version, what: String, reason: String },
-    /// A rename that was passed to a merge matches no change.
-    #[error(
-        "neither branch has a change that could be the rename of \"{from}\" to \"{to}\". Give the old name as table or \
-         table.column, as the ancestor has it, and the new name alone"
-    )]
-    BadRename { from: String, to: String },
-    /// A merge needs the caller to confirm or deny that a column was renamed.
-    #[error(
-        "nothing changed, because the rows suggest but do not prove that a branch renamed {table}.{from} to {to}. \
-         If it did, give '{{\"{table}.{from}\": \"{to}\"}}' and the table's other renames as the third argument of \
-         maniac_merge. If it did not, give '{{\"{table}.{name}\": \"{name}\"}}'"
-    )]
-    AmbiguousRename { table: String, from: String, to: String, name: String },
     /// The branch that holds a migration's state has no valid record.
     #[error("the branch {branch} does not hold the state of a migration: drop it with maniac_branch_drop")]
     MigrationRecord { branch: String },
@@ -79,9 +66,7 @@ impl HistoryError {
             HistoryError::Schema { source, .. } => source.kind(),
             HistoryError::Diff { source, .. } => source.kind(),
             HistoryError::BadPoint { .. } | HistoryError::NoSuchTable { .. } => Kind::NotFound,
-            HistoryError::Backwards { .. } | HistoryError::BadRename { .. } | HistoryError::AmbiguousRename { .. } => {
-                Kind::Input
-            }
+            HistoryError::Backwards { .. } => Kind::Input,
         }
     }
 }

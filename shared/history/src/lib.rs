@@ -1,4 +1,4 @@
-//! Presents the history of a store as row changes: change streams, diffs and three-way merges.
+//! Presents the history of a store as row changes: change streams and diffs.
 
 #![warn(missing_docs)]
 
@@ -11,13 +11,12 @@ mod error;
 mod events;
 mod follow;
 mod gaps;
-mod merge;
 pub mod migration;
 pub mod relations;
 mod rows;
 mod schema_diff;
 mod schemas;
-mod settings;
+pub mod settings;
 mod span;
 
 pub use changeset::changeset;
@@ -29,10 +28,5 @@ pub use follow::{Follower, SchemaChange, Stream};
 pub use gaps::unreadable_reason;
 pub use maniac_base::JsonObject;
 pub use maniac_sqlite_format::{Encoding, Schema, SchemaRow};
-pub use merge::{
-    Constraints, ForeignKey, Index, IndexStep, KeyCollision, MergeOptions, MergePlan, Prefer, Refusal, Rename,
-    Renumbered, RowConflict, SchemaConflict, SchemaObject, ShadowChanges, Statement, Translated, content_query,
-    merge_plan, translate,
-};
-pub use rows::{TableRow, TableRows, columns, row};
+pub use rows::{TableRow, TableRows, columns, each_row, row};
 pub use schemas::{schema_of, sound_schema_of};

@@ -1,4 +1,4 @@
-//! Reads the stored state of an online migration. The SQLite extension writes it.
+//! Reads the stored state of an online migration. `maniac-migrate` writes it.
 //!
 //! It is one row on a branch of its own, so it is encrypted, backed up and replicated with the
 //! store. How far the replay has come is not in the row: each commit of the work branch records it
@@ -10,7 +10,7 @@ use maniac_base::{BranchId, Value, Version};
 use maniac_store::{Snapshot, Store, StoreError};
 
 use crate::HistoryError;
-use crate::merge::each_row;
+use crate::rows::each_row;
 use crate::schemas::sound_schema_of;
 
 const STATE_PREFIX: &str = "maniac/migration-state/";

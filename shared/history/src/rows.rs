@@ -6,9 +6,10 @@ use maniac_base::Value;
 use maniac_changeset::{
     Change, ChangesetError, Item, NULL_KEY_PREFIX, Op, ROWID_COLUMN, Reader, Record, TableHeader, Target,
 };
-use maniac_sqlite_format::{KeyForm, Schema, TableKind};
+use maniac_sqlite_format::{Database, FormatError, KeyForm, Rows, Schema, Selection, Table, TableKind};
+use maniac_store::Snapshot;
 
-use crate::JsonObject;
+use crate::{HistoryError, JsonObject};
 
 /// One changed row. `key`, `old` and `new` are JSON objects by column name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,4 +143,24 @@ pub fn row(table: &str, columns: &[String], header: &TableHeader<'_>, change: &C
         new: side(change.new),
         shadow_of: None,
     }
+}
+
+/// Passes the callback the rowid and the values of each row, omitting generated columns.
+///
+/// # Errors
+/// `Schema` if a page of the table is unreadable.
+pub fn each_row(
+    snapshot: &Snapshot,
+    table: &Table,
+    call: &mut dyn FnMut(i64, Vec<Value<'_>>),
+) -> Result<(), HistoryError> {
+    let mut read = || -> Result<(), FormatError> {
+        let Some(db) = Database::open(snapshot)? else { return Ok(()) };
+        let mut rows = Rows::new(&db, table, Selection::Changeset)?;
+        while let Some(row) = rows.next()? {
+            call(row.rowid, row.values().collect());
+        }
+        Ok(())
+    };
+    read().map_err(|source| HistoryError::Schema { version: snapshot.version(), source })
 }

@@ -13,12 +13,13 @@ use crate::schemas::part_of;
 use crate::{HistoryError, JsonObject, TableRow};
 
 /// The pseudo-table under which changes of header fields are reported.
-pub const HEADER_TABLE: &str = "sqlite_header";
-pub const SEQUENCE_TABLE: &str = "sqlite_sequence";
+pub(crate) const HEADER_TABLE: &str = "sqlite_header";
+pub(crate) const SEQUENCE_TABLE: &str = "sqlite_sequence";
 
 /// The header fields that belong to the application: pragma name and offset in page 1.
 const NUMBERS: [(&str, usize); 2] = [("user_version", 60), ("application_id", 68)];
 
+/// The header fields and the counters of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// The header fields, by pragma name.
@@ -28,12 +29,16 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Reads the settings of a snapshot.
+    ///
+    /// # Errors
+    /// `Schema`, `Diff` or `Changeset` if the header or `sqlite_sequence` is unreadable.
     pub fn read(snapshot: &Snapshot) -> Result<Settings, HistoryError> {
         Settings::of(snapshot, part_of(snapshot, [])?.table(SEQUENCE_TABLE))
     }
 
     /// Like `read`, for a caller that has already looked up `sqlite_sequence`.
-    pub fn of(snapshot: &Snapshot, counters: Option<&Arc<Table>>) -> Result<Settings, HistoryError> {
+    pub(crate) fn of(snapshot: &Snapshot, counters: Option<&Arc<Table>>) -> Result<Settings, HistoryError> {
         let version = snapshot.version();
         let mut settings = Settings::default();
         for (name, offset) in NUMBERS {
@@ -61,7 +66,7 @@ impl Settings {
     }
 
     /// Returns the changes from `self` to `to` as rows.
-    pub fn differences(&self, to: &Settings) -> Vec<TableRow> {
+    pub(crate) fn differences(&self, to: &Settings) -> Vec<TableRow> {
         let mut rows = Vec::new();
         for (name, old) in &self.header {
             let new = to.header.get(name).copied().unwrap_or_default();
@@ -97,6 +102,7 @@ pub fn number(name: &str, old: i32, new: i32) -> TableRow {
     row(HEADER_TABLE, Op::Update, name, Some(number_value(old)), Some(number_value(new)))
 }
 
+/// Returns the value of a header field as a JSON object.
 pub fn number_value(number: i32) -> String {
     object([("value", Value::Integer(number.into()))].into_iter())
 }

@@ -8,8 +8,8 @@
 //!   main                    ────●────○──────●────○──●────        ○: local commits
 //! ```
 //!
-//! This crate moves pages. Merging the tracking branch into `main` needs SQL, and is the host's
-//! task. See docs/design/090-clones.md.
+//! This crate moves pages. Merging the tracking branch into `main` needs SQL, and is the task of
+//! `maniac-merge`. See docs/design/090-clones.md.
 
 #![warn(missing_docs)]
 
@@ -25,3 +25,6 @@ pub use error::SyncError;
 pub use location::Location;
 pub use origin::{Origin, Progress, Transfer};
 pub use tracking::{Divergence, TRACKING_BRANCH, Tracking};
+
+#[cfg(test)]
+mod tests;

@@ -41,7 +41,8 @@ pub struct Origin<'a> {
     store: Arc<Store>,
     location: Location,
     key: Option<MasterKey>,
-    should_continue: ShouldContinue<'a>,
+    /// Returns false once the caller has cancelled the sync.
+    pub should_continue: ShouldContinue<'a>,
     progress: Progress<'a>,
     transfer: Cell<Transfer>,
     _lock: TaskLock,

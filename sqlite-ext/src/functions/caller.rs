@@ -4,15 +4,22 @@
 
 use maniac_base::Kind;
 use maniac_history::relations::Point;
+use maniac_sqlite_host::{Branch, Vfs};
 use maniac_store::VersionRef;
-use rusqlite::functions::Context;
+use rusqlite::functions::{ConnectionRef, Context};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Result};
 
-use crate::connection::{check_own_transaction, is_interrupted, is_main_a_store, with_database};
+use crate::connection::{StoreVfs, branch_of, schema_of, with_session};
 use crate::errors::{VfsError, VfsResult, sql};
 use crate::last_error;
 use crate::vfs::Database;
+
+/// Returns the connection that is calling the function.
+pub fn connection<'c>(context: &'c Context<'_>) -> Result<ConnectionRef<'c>> {
+    // SAFETY: the reference borrows `context`, and no function sends it to another thread.
+    unsafe { context.get_connection() }
+}
 
 /// Parses a version, time or tag. Returns `None` for NULL.
 pub fn version_ref(value: ValueRef<'_>) -> Option<Result<VersionRef>> {
@@ -38,23 +45,20 @@ pub fn optional(context: &Context<'_>, index: usize) -> Result<Option<String>> {
     if index < context.len() { context.get(index) } else { Ok(None) }
 }
 
-/// Runs `call` with the calling connection and its `should_continue`. The connection's `main` must
-/// be a store without an open transaction.
+/// Runs `call` with the calling connection and its branch. The connection's `main` must be a store
+/// without an open transaction.
 pub fn with_own_transaction<T>(
     context: &Context<'_>,
     function: &str,
-    call: impl FnOnce(&Connection, &dyn Fn() -> bool) -> VfsResult<T>,
+    call: impl FnOnce(&Connection, Branch) -> VfsResult<T>,
 ) -> Result<T> {
-    // SAFETY: the connection is the one that is calling the function.
-    let db = unsafe { context.get_connection() }?;
-    let should_continue = should_continue(context)?;
-    check_own_transaction(&db, function).and_then(|()| call(&db, &should_continue)).map_err(sql)
+    let db = connection(context)?;
+    branch_of(&db, function).and_then(|branch| call(&db, branch)).map_err(sql)
 }
 
 /// Returns the message of the calling connection's last error.
 pub fn last_error(context: &Context<'_>) -> Result<Option<String>> {
-    // SAFETY: the connection is the one that is calling the function.
-    let connection = unsafe { context.get_connection() }?;
+    let connection = connection(context)?;
     Ok(last_error::message(last_error::id_of(&connection)))
 }
 
@@ -68,21 +72,18 @@ pub fn check_writable(context: &Context<'_>, function: &str) -> Result<()> {
             (true, false) => None,
         })
     })?;
-    // SAFETY: the connection is the one that is calling the function.
-    let connection = unsafe { context.get_connection() }?;
+    let connection = connection(context)?;
     refuse(&connection, function, why)
 }
 
 /// Returns true if the connection's store is an attached database, and not `main`.
 pub fn is_store_attached(context: &Context<'_>) -> Result<bool> {
-    // SAFETY: the connection is the one that is calling the function.
-    Ok(!is_main_a_store(&*unsafe { context.get_connection() }?).map_err(sql)?)
+    Ok(schema_of(&*connection(context)?).map_err(sql)? != "main")
 }
 
 /// Fails if the connection is read-only. It need not have a store open.
 pub fn check_connection_writable(context: &Context<'_>, function: &str) -> Result<()> {
-    // SAFETY: the connection is the one that is calling the function.
-    let connection = unsafe { context.get_connection() }?;
+    let connection = connection(context)?;
     let read_only = connection.is_readonly("main")?;
     refuse(&connection, function, read_only.then(|| "the database is open read-only".to_owned()))
 }
@@ -100,16 +101,11 @@ fn refuse(connection: &Connection, function: &str, why: Option<String>) -> Resul
 
 /// Runs `call` with the calling connection's store.
 pub fn with_store<T>(context: &Context<'_>, call: impl FnOnce(&mut Database) -> VfsResult<T>) -> Result<T> {
-    // SAFETY: the connection is the one that is calling the function.
-    unsafe {
-        let connection = context.get_connection()?;
-        with_database(connection.handle(), call).map_err(sql)
-    }
+    with_session(&*connection(context)?, |session| call(&mut session.database)).map_err(sql)
 }
 
 /// Returns a closure that returns false once the calling statement is interrupted.
 pub fn should_continue(context: &Context<'_>) -> Result<impl Fn() -> bool> {
-    // SAFETY: the calling connection stays open during the call, and the closure borrows `context`.
-    let connection = unsafe { context.get_connection() }?;
-    Ok(move || !is_interrupted(&connection))
+    let connection = connection(context)?;
+    Ok(move || !StoreVfs.is_interrupted(&connection))
 }

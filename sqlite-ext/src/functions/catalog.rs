@@ -4,7 +4,7 @@ use maniac_raft::ChangeKind;
 use rusqlite::types::Value;
 
 use super::function::{Access, Function};
-use super::{apply, caller, cluster, follow, history, key, merge, migration, remote, route, storage, sync};
+use super::{caller, cluster, follow, history, key, merge, migration, remote, route, storage, sync};
 use crate::vfs;
 
 pub static FUNCTIONS: &[Function] = &[
@@ -111,7 +111,7 @@ pub static FUNCTIONS: &[Function] = &[
         description: "Applies a session changeset, and returns the number of changed rows.",
         parameters: &["changeset", "[on_conflict]"],
         access: Access::Write,
-        call: |context| apply::call(context).map(Value::from),
+        call: |context| merge::apply(context).map(Value::from),
     },
     Function {
         name: "maniac_merge",

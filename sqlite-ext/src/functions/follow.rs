@@ -9,10 +9,11 @@ use rusqlite::Result;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 
-use super::caller::{should_continue, with_store};
+use super::caller::{connection, should_continue};
 use super::progress::Progress;
 use super::transfer::check_is_path;
-use crate::errors::{VfsError, invalid_call};
+use crate::connection::with_session;
+use crate::errors::{VfsError, invalid_call, sql};
 
 /// The call fails if a follower in another process makes no progress for this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,24 +30,25 @@ pub fn call(context: &Context<'_>) -> Result<i64> {
         progress.report(done, total);
         should_continue()
     };
-    with_store(context, |database| {
-        if database.has_write_transaction() {
+    with_session(&*connection(context)?, |session| {
+        if session.database.has_write_transaction() {
             return Err(VfsError::input("maniac_follow cannot run inside a transaction that writes; commit first"));
         }
-        let store = database.store().clone();
+        let store = session.database.store().clone();
         if let Some(path) = &path {
             check_is_path(path)?;
-            let follower = match database.follower.take() {
+            let follower = match session.follower.take() {
                 Some(follower) if follower.follows(Path::new(path)) => follower,
                 // A refused call leaves the previous follower running.
                 previous => FileFollower::start(&store, Path::new(path), replaces)
-                    .inspect_err(|_| database.follower = previous)?,
+                    .inspect_err(|_| session.follower = previous)?,
             };
-            database.follower.insert(follower).catch_up(TIMEOUT, &mut report)?;
+            session.follower.insert(follower).catch_up(TIMEOUT, &mut report)?;
         } else {
-            database.follower = None;
+            session.follower = None;
             maniac_follow::unfollow(&store)?;
         }
         Ok(store.branch_head(BranchId::MAIN)?.0 as i64)
     })
+    .map_err(sql)
 }

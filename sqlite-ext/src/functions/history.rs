@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use maniac_base::duration;
+use maniac_sqlite_host::private_connection::RESERVED_PREFIX;
 use maniac_store::VersionRef;
 use rusqlite::Result;
 use rusqlite::functions::Context;
 
 use super::caller::{point, should_continue, version_ref, with_store};
 use crate::errors::invalid_call;
-use crate::vfs::RESERVED_PREFIX;
 
 fn check_not_reserved(name: &str) -> Result<()> {
     match name.starts_with(RESERVED_PREFIX) {

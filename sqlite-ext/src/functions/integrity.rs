@@ -4,11 +4,12 @@ use std::path::Path;
 
 use maniac_base::{Kind, PageNo};
 use maniac_sqlite_format::{Database, FormatError, TreeWalk, chain};
+use maniac_sqlite_host::Cause;
+use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Snapshot, Store};
 use rusqlite::{Connection, ffi};
 
 use crate::errors::{VfsError, VfsResult, warn};
-use crate::private_connection::to_snapshot;
 
 /// Runs `PRAGMA integrity_check` on each branch of a store.
 pub fn check_restored(path: &str) -> VfsResult<()> {
@@ -60,10 +61,9 @@ fn integrity_check(db: &Connection, argument: &str) -> VfsResult<Option<String>>
         Ok(found) => Err(VfsError::new(Kind::Corrupt, found)),
         Err(error) => match (error.sqlite_error().map(|error| error.extended_code & 0xff), error.to_string()) {
             (None | Some(ffi::SQLITE_ERROR), reason) => Ok(Some(reason)),
-            // SQLite reports a statement of another dialect as corruption.
-            (_, reason) if reason.starts_with("malformed database schema") && !reason.contains("rootpage") => Err(
-                VfsError::input(format!("{reason}. Restore a plain file, and check it with the application's SQLite")),
-            ),
+            (_, reason) if Cause::of(&reason) == Some(Cause::UnknownSyntax) => Err(VfsError::input(format!(
+                "{reason}. Restore a plain file, and check it with the application's SQLite"
+            ))),
             _ => Err(error.into()),
         },
     }

@@ -1,61 +1,82 @@
-//! Implements `maniac_merge`, `maniac_revert` and `maniac_reset`.
+//! Implements `maniac_apply`, `maniac_merge`, `maniac_revert` and `maniac_reset`.
 
-use maniac_base::{PageSource, Version};
-use maniac_store::Snapshot;
-use rusqlite::Result;
+use maniac_merge::{Conflict, Merged, Options, Policy};
 use rusqlite::functions::Context;
+use rusqlite::{Connection, Result};
+use serde_json::{Value, json};
 
-use super::caller::{optional, version_ref, with_own_transaction};
-use crate::apply::{self, Options, Source, fast_forward, report};
-use crate::connection::{lock_branch, with_database_of};
-use crate::errors::{VfsError, VfsResult, invalid_call};
-use crate::vfs::Database;
+use super::caller::{connection, optional, version_ref, with_own_transaction};
+use crate::connection::{StoreVfs, schema_of, with_session};
+use crate::errors::{VfsResult, invalid_call, sql};
+
+pub fn apply(context: &Context<'_>) -> Result<i64> {
+    let changeset = context.get_raw(0).as_blob_or_null()?.unwrap_or_default();
+    let policy = match optional(context, 1)?.map(|word| word.to_ascii_lowercase()).as_deref() {
+        None | Some("abort") => Policy::Abort,
+        Some("replace") => Policy::Theirs,
+        Some("omit") => Policy::Ours,
+        Some(other) => {
+            return Err(invalid_call(format!("on_conflict must be 'abort', 'replace' or 'omit', not '{other}'")));
+        }
+    };
+    let db = connection(context)?;
+    let applied = maniac_merge::apply(&db, &StoreVfs, &schema_of(&db).map_err(sql)?, changeset, policy).map_err(sql)?;
+    let rows = applied.outcome("on_conflict 'replace' or 'omit' may resolve this");
+    set_conflicts(&db, applied.conflicts).map_err(sql)?;
+    Ok(rows.map_err(sql)? as i64)
+}
 
 pub fn merge(context: &Context<'_>) -> Result<String> {
     let (source, words, renames): (String, _, _) = (context.get(0)?, optional(context, 1)?, optional(context, 2)?);
-    with_own_transaction(context, "maniac_merge", |db, should_continue| {
+    with_own_transaction(context, "maniac_merge", |db, branch| {
         let options = Options::parse(words.as_deref(), false)?.with_renames(renames.as_deref())?;
-        let merged = match fast_forward(db, &source, &options, should_continue)? {
-            Some(merged) => merged,
-            None => apply::merge(db, Source::Branch(&source), &options, &|_, _| Ok(()))?,
-        };
-        Ok(report(db, merged)?.to_json())
+        report(db, maniac_merge::merge(db, &branch, &source, &options)?).map(to_json)
     })
 }
 
 pub fn revert(context: &Context<'_>) -> Result<String> {
-    let (version, words): (i64, _) = (context.get(0)?, optional(context, 1)?);
-    with_own_transaction(context, "maniac_revert", |db, _| {
+    let (version, words) = (context.get(0)?, optional(context, 1)?);
+    with_own_transaction(context, "maniac_revert", |db, branch| {
         let options = Options::parse(words.as_deref(), false)?;
-        let (before, after) = &with_database_of(db, |database| transaction(database, version))?;
-        let merged = apply::merge(db, Source::Revert { before, after }, &options, &|_, _| Ok(()))?;
-        Ok(report(db, merged)?.to_json())
+        report(db, maniac_merge::revert(db, &branch, version, &options)?).map(to_json)
     })
-}
-
-/// Returns the snapshots before and after a transaction of the connection's branch.
-fn transaction(database: &Database, version: i64) -> VfsResult<(Snapshot, Snapshot)> {
-    let (store, branch, at) = (database.store(), database.branch(), Version(version.max(0) as u64));
-    let after = store.snapshot(branch, at)?;
-    if version < 1 || after.version() != at {
-        return Err(VfsError::input(format!(
-            "version {version} is not a transaction of this branch; maniac_log lists them"
-        )));
-    }
-    Ok((store.snapshot(branch, Version(at.0 - 1))?, after))
 }
 
 pub fn reset(context: &Context<'_>) -> Result<i64> {
     let at =
         version_ref(context.get_raw(0)).ok_or_else(|| invalid_call("argument 1 of maniac_reset cannot be NULL"))??;
-    with_own_transaction(context, "maniac_reset", |db, should_continue| {
-        let target = with_database_of(db, |database| {
-            let (store, branch) = (database.store(), database.branch());
-            Ok(store.snapshot(branch, store.refs().resolve(branch, at)?)?)
-        })?;
-        if target.page_count() == 0 {
-            return Err(VfsError::input("the database did not exist yet at that point; choose a later one"));
-        }
-        Ok(lock_branch(db, should_continue)?.restore(&target)?.0 as i64)
+    with_own_transaction(context, "maniac_reset", |db, branch| Ok(maniac_merge::reset(db, &branch, at)?.0 as i64))
+}
+
+/// Makes `maniac_conflicts` list these conflicts.
+pub fn set_conflicts(db: &Connection, conflicts: Vec<Conflict>) -> VfsResult<()> {
+    with_session(db, |session| {
+        session.conflicts = conflicts;
+        Ok(())
     })
+}
+
+/// Returns the fields of a merge's summary, and lists its conflicts. Fails if they prevented it.
+pub fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static str, Value)>> {
+    let (rows, count) = (merged.outcome(), merged.applied.conflicts.len());
+    set_conflicts(db, merged.applied.conflicts)?;
+    let mut fields = vec![
+        ("version", json!(with_session(db, |session| session.database.version())?.0)),
+        ("ancestor", json!(merged.ancestor.0)),
+        ("source", json!(merged.source.0)),
+        ("rows", json!(rows?)),
+        ("conflicts", json!(count)),
+    ];
+    if !merged.applied.renumbered.is_empty() {
+        let mut tables = json!({});
+        merged.applied.renumbered.iter().for_each(|row| tables[&row.table][row.old.to_string()] = json!(row.new));
+        fields.push(("renumbered", tables));
+    }
+    Ok(fields)
+}
+
+/// Returns a JSON object that has the fields in this order.
+pub fn to_json(fields: Vec<(&str, Value)>) -> String {
+    let fields: Vec<String> = fields.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
+    format!("{{{}}}", fields.join(","))
 }

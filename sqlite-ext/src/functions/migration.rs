@@ -3,30 +3,26 @@
 use std::cell::RefCell;
 
 use maniac_history::migration::State;
+use maniac_migrate::{MigrateError, Migration, Observer};
+use maniac_sqlite_host::Branch;
+use rusqlite::Result;
 use rusqlite::functions::Context;
-use rusqlite::{Connection, Result};
 
-use super::caller::with_own_transaction;
+use super::caller::{connection, should_continue, with_own_transaction};
+use super::merge::set_conflicts;
 use super::progress::Progress;
-use crate::connection::with_database_of;
-use crate::errors::{VfsError, VfsResult};
-use crate::migration::{Migration, Observer};
+use crate::errors::VfsResult;
 
 /// Runs a step with the name in the first argument, and shows its progress.
 fn observe<T>(
     context: &Context<'_>,
     function: &str,
-    step: impl FnOnce(&Connection, &str, Observer<'_>) -> VfsResult<T>,
+    step: impl FnOnce(&Branch, &str, Observer<'_>) -> VfsResult<T>,
 ) -> Result<T> {
     let (name, bar): (String, _) = (context.get(0)?, RefCell::new(Progress::new("migrated")));
     let report = |state: State, percent| bar.borrow_mut().report_percent(state.name(), percent);
-    with_own_transaction(context, function, |db, should_continue| {
-        step(db, &name, Observer { should_continue, report: &report })
-    })
-}
-
-fn open<'o>(db: &Connection, name: &str, observer: Observer<'o>) -> VfsResult<Migration<'o>> {
-    Migration::open(&with_database_of(db, |database| Ok(database.store().clone()))?, name, observer)
+    let observer = Observer { should_continue: &should_continue(context)?, report: &report };
+    with_own_transaction(context, function, |_, branch| step(&branch, &name, observer))
 }
 
 pub fn start(context: &Context<'_>) -> Result<String> {
@@ -35,38 +31,32 @@ pub fn start(context: &Context<'_>) -> Result<String> {
         Ok(bytes) => std::str::from_utf8(bytes)?.to_owned(),
         Err(_) => context.get(1)?,
     };
-    observe(context, "maniac_migration_start", |db, name, observer| {
-        let (_, source) = with_database_of(db, |database| Ok(database.store().newest_snapshot(database.branch())?))?;
-        Ok(Migration::create(&source, name, &script, observer)?.prepare()?.name().to_owned())
+    observe(context, "maniac_migration_start", |branch, name, observer| {
+        Ok(Migration::create(branch, name, &script, observer)?.prepare()?.name().to_owned())
     })
 }
 
 pub fn cutover(context: &Context<'_>) -> Result<i64> {
-    observe(
-        context,
-        "maniac_migration_cutover",
-        |db, name, observer| Ok(open(db, name, observer)?.cut_over()?.0 as i64),
-    )
+    observe(context, "maniac_migration_cutover", |branch, name, observer| {
+        Ok(Migration::open(branch, name, observer)?.cut_over()?.0 as i64)
+    })
 }
 
 pub fn rollback(context: &Context<'_>) -> Result<i64> {
-    observe(context, "maniac_migration_rollback", |db, name, observer| {
-        let outcome = open(db, name, observer)?.roll_back()?;
-        with_database_of(db, |database| {
-            database.set_conflicts(outcome.clone().err().unwrap_or_default());
-            outcome.map(|version| version.0 as i64).map_err(|lost| {
-                let count = lost.len();
-                VfsError::input(format!(
-                    "the old schema cannot hold {count} of the rows written since the cutover, nothing changed; SELECT * \
-                     FROM maniac_conflicts lists them. Change these rows, or write a migration in the other direction"
-                ))
-            })
-        })
+    observe(context, "maniac_migration_rollback", |branch, name, observer| {
+        let (db, outcome) = (connection(context)?, Migration::open(branch, name, observer)?.roll_back());
+        match &outcome {
+            Ok(_) => set_conflicts(&db, Vec::new())?,
+            Err(MigrateError::LostWrites(lost)) => set_conflicts(&db, lost.clone())?,
+            Err(_) => {}
+        }
+        Ok(outcome?.0 as i64)
     })
 }
 
 pub fn drop(context: &Context<'_>) -> Result<String> {
-    observe(context, "maniac_migration_drop", |db, name, observer| {
-        open(db, name, observer)?.remove().map(|()| name.to_owned())
+    observe(context, "maniac_migration_drop", |branch, name, observer| {
+        Migration::open(branch, name, observer)?.remove()?;
+        Ok(name.to_owned())
     })
 }

@@ -2,7 +2,6 @@
 
 #![allow(unsafe_code)]
 
-mod apply;
 mod caller;
 mod catalog;
 mod cluster;

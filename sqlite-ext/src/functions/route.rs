@@ -5,9 +5,10 @@ use rusqlite::Result;
 use rusqlite::functions::Context;
 use serde_json::Value;
 
-use super::caller::optional;
+use super::caller::{connection, optional};
+use crate::connection::router_of;
 use crate::errors::{invalid_call, sql};
-use crate::routing;
+use crate::tables::routed;
 
 pub fn explain(context: &Context<'_>) -> Result<String> {
     let invalid = || {
@@ -16,15 +17,14 @@ pub fn explain(context: &Context<'_>) -> Result<String> {
         )
     };
     let parameters = optional(context, 1)?.map_or(Some(Vec::new()), |json| cells_of(&json)).ok_or_else(invalid)?;
-    // SAFETY: the connection is the one that is calling the function.
-    let db = unsafe { context.get_connection() }?;
-    routing::explain(&db, &context.get::<String>(0)?, &parameters).map_err(sql)
+    let db = connection(context)?;
+    maniac_router::explain(&router_of(&db).map_err(sql)?, &context.get::<String>(0)?, &parameters).map_err(sql)
 }
 
 pub fn rewrite(context: &Context<'_>) -> Result<Option<String>> {
-    // SAFETY: the connection is the one that is calling the function.
-    let db = unsafe { context.get_connection() }?;
-    routing::rewrite(&db, &context.get::<String>(0)?).map_err(sql)
+    let db = connection(context)?;
+    let table_for = |types| Ok(routed::for_types(&db, types)?);
+    Ok(maniac_router::rewrite(&db, &context.get::<String>(0)?, || Ok(router_of(&db)?), &table_for))
 }
 
 fn cells_of(json: &str) -> Option<Vec<Cell>> {

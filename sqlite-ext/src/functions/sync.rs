@@ -3,18 +3,21 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use maniac_base::duration;
+use maniac_base::{BranchId, duration};
+use maniac_merge::Options;
+use maniac_sqlite_host::Branch;
 use maniac_sync::{Location, Origin, Transfer};
-use rusqlite::Result;
+use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 use rusqlite::functions::Context;
+use rusqlite::{Connection, Result};
 
 use super::caller::{optional, should_continue, with_own_transaction};
+use super::merge::{report, to_json};
 use super::progress::Progress;
 use super::transfer::check_is_path;
-use crate::apply::{Options, Summary};
-use crate::connection::with_database_of;
-use crate::errors::{VfsError, invalid_call, sql};
-use crate::sync;
+use crate::background_thread::BackgroundThread;
+use crate::connection::with_session;
+use crate::errors::{VfsError, VfsResult, invalid_call, sql};
 use crate::vfs::PROCESS;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
@@ -35,17 +38,14 @@ pub fn clone(context: &Context<'_>) -> Result<i64> {
 
 pub fn pull(context: &Context<'_>) -> Result<String> {
     let (words, renames) = (optional(context, 0)?, optional(context, 1)?);
-    with_own_transaction(context, "maniac_pull", |db, should_continue| {
-        let (options, store, progress) = (
-            Options::parse(words.as_deref(), true)?.with_renames(renames.as_deref())?,
-            sync::store_of(db)?,
-            progress("pulled"),
-        );
-        let origin = Origin::open(&PROCESS, &store, Location::of(&store)?, should_continue, &progress)?;
-        let mut summary = sync::pull(db, &origin, &options, should_continue)?;
+    with_own_transaction(context, "maniac_pull", |db, branch| {
+        let options = Options::parse(words.as_deref(), true)?.with_renames(renames.as_deref())?;
+        let (main, should_continue, progress) = (only_main(branch)?, should_continue(context)?, progress("pulled"));
+        let origin = Origin::open(&PROCESS, &main.store, Location::of(&main.store)?, &should_continue, &progress)?;
+        let mut summary = report(db, maniac_merge::pull(db, &main, &origin, &options)?)?;
         let Transfer { commits, bytes } = origin.transfer();
-        summary.0.extend([("fetched", commits.into()), ("bytes", bytes.into())]);
-        Ok(summary.to_json())
+        summary.extend([("fetched", commits.into()), ("bytes", bytes.into())]);
+        Ok(to_json(summary))
     })
 }
 
@@ -54,30 +54,54 @@ pub fn push(context: &Context<'_>) -> Result<String> {
     if url.is_none() && options.is_some() {
         return Err(invalid_call("maniac_push takes options only together with a URL"));
     }
-    with_own_transaction(context, "maniac_push", |db, should_continue| {
-        let (store, progress) = (sync::store_of(db)?, progress("pushed"));
+    with_own_transaction(context, "maniac_push", |_, branch| {
+        let (store, should_continue, progress) =
+            (only_main(branch)?.store, should_continue(context)?, progress("pushed"));
         let location = url
             .as_ref()
             .map_or_else(|| Location::of(&store), |url| Location::new(url, &options.unwrap_or_default()))?;
-        let origin = Origin::open(&PROCESS, &store, location, should_continue, &progress)?;
+        let origin = Origin::open(&PROCESS, &store, location, &should_continue, &progress)?;
         if url.is_some() {
             origin.adopt()?;
         }
         let pushed = origin.push()?;
-        Ok(Summary(vec![("pushed", pushed.into()), ("bytes", origin.transfer().bytes.into())]).to_json())
+        Ok(to_json(vec![("pushed", pushed.into()), ("bytes", origin.transfer().bytes.into())]))
     })
 }
 
 pub fn background(context: &Context<'_>) -> Result<Option<String>> {
     let (interval, words) = (optional(context, 0)?, optional(context, 1)?);
-    with_own_transaction(context, "maniac_sync", |db, _| {
+    with_own_transaction(context, "maniac_sync", |db, branch| {
         let options = Options::parse(words.as_deref(), true)?;
         if options.is_dry_run {
             return Err(VfsError::input("maniac_sync has no dry run; use maniac_pull('dry run')"));
         }
         let parse = |text: &String| duration::parse_option("interval", text, MIN_INTERVAL).map_err(VfsError::input);
-        let thread = interval.as_ref().map(|text| sync::start(db, parse(text)?, options)).transpose()?;
-        drop(with_database_of(db, |database| Ok(std::mem::replace(&mut database.background_sync, thread)))?);
+        let thread = interval.as_ref().map(|text| start(db, parse(text)?, only_main(branch)?, options)).transpose()?;
+        drop(with_session(db, |session| Ok(std::mem::replace(&mut session.background_sync, thread)))?);
         Ok(interval)
+    })
+}
+
+fn only_main(branch: Branch) -> VfsResult<Branch> {
+    match branch.id {
+        BranchId::MAIN => Ok(branch),
+        _ => Err(VfsError::input("only the main branch is pushed and pulled: open it, or merge this branch into it")),
+    }
+}
+
+/// Starts a thread that pulls and pushes at an interval. It enforces foreign keys if `db` does.
+fn start(db: &Connection, interval: Duration, main: Branch, options: Options) -> VfsResult<BackgroundThread> {
+    let foreign_keys = db.db_config(SQLITE_DBCONFIG_ENABLE_FKEY)?;
+    Location::of(&main.store)?;
+    BackgroundThread::spawn("maniac-sync", move |control| {
+        while control.should_continue() {
+            let error = maniac_merge::sync(&main, &options, foreign_keys, &|| control.should_continue()).err();
+            if let Some(error) = error.as_ref().filter(|_| control.should_continue()) {
+                tracing::warn!(kind = ?error.kind(), "a background sync failed");
+            }
+            *control.last_error.lock() = error.map(|error| VfsError::from(error).labelled());
+            control.sleep(interval);
+        }
     })
 }

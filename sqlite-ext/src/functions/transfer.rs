@@ -1,10 +1,10 @@
 //! Imports and exports plain SQLite files, and backs up whole stores.
 
-use std::ffi::CStr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version};
+use maniac_sqlite_host::private_connection::branch_uri;
 use maniac_store::StoreError;
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags, ffi};
@@ -43,7 +43,7 @@ pub fn import(
     from.execute_batch("BEGIN")
         .and_then(|()| from.query_row("SELECT count(*) FROM sqlite_schema", (), |row| row.get::<_, i64>(0)))
         .map_err(|error| failed(path, "cannot be read as a SQLite database", error))?;
-    let mut to = open_branch(&database.branch_uri()?)?;
+    let mut to = open_branch(&branch_uri(database.store(), database.branch())?)?;
     let have = i64::from(database.store().page_size());
     let asked: i64 =
         from.query_row("PRAGMA page_size", (), |row| row.get(0)).map_err(|e| failed(path, "page size", e))?;
@@ -87,8 +87,7 @@ pub fn export(database: &mut Database, path: &str, should_continue: &dyn Fn() ->
         let message = format!("{leftover} would corrupt the exported file: choose another name, or move it away");
         return Err(VfsError::new(Kind::Exists, message));
     }
-    let (version, mut progress) = (database.version()?, Progress::new("exported"));
-    let snapshot = database.store().snapshot(database.branch(), version)?;
+    let (snapshot, mut progress) = (database.snapshot()?, Progress::new("exported"));
     let bytes = maniac_connection::export(&snapshot, Path::new(path), &mut |written, total| {
         progress.report(written, total);
         should_continue()
@@ -130,8 +129,7 @@ fn open_branch(uri: &str) -> VfsResult<Connection> {
         | OpenFlags::SQLITE_OPEN_URI
         | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let name: &CStr = vfs::NAME;
-    Connection::open_with_flags_and_vfs(uri, flags, name).map_err(|error| failed(uri, "cannot be opened", error))
+    Connection::open_with_flags(uri, flags).map_err(|error| failed(uri, "cannot be opened", error))
 }
 
 fn copy(

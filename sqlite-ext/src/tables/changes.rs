@@ -6,7 +6,7 @@ use rusqlite::vtab::IndexConstraintOp::{self, SQLITE_INDEX_CONSTRAINT_EQ};
 
 use super::table_function::{TableFunction, VERSION_FILTERS, point_argument, text_argument, versions_within};
 use crate::errors::VfsResult;
-use crate::vfs::Database;
+use crate::session::Session;
 
 pub struct Changes;
 
@@ -20,7 +20,7 @@ impl TableFunction for Changes {
     };
 
     /// Returns the changes in the requested range, narrowed by the query's conditions.
-    fn rows(database: &mut Database, arguments: &[Option<Value>]) -> VfsResult<Rows> {
+    fn rows(Session { database, .. }: &mut Session, arguments: &[Option<Value>]) -> VfsResult<Rows> {
         let branch = database.branch_named(text_argument(&arguments[2], "branch")?.as_deref())?;
         let filters = &arguments[Self::ARGUMENTS.len()..];
         let table = match &filters[VERSION_FILTERS.len()] {

@@ -5,14 +5,14 @@ use rusqlite::types::Value;
 
 use super::table_function::TableFunction;
 use crate::errors::VfsResult;
-use crate::vfs::Database;
+use crate::session::Session;
 
 pub struct Cluster;
 
 impl TableFunction for Cluster {
     const RELATION: Relation = maniac_inspect::CLUSTER;
 
-    fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
+    fn rows(Session { database, .. }: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
         Ok(maniac_inspect::cluster(database.store())?)
     }
 }
@@ -32,7 +32,7 @@ impl TableFunction for Durability {
         ],
     };
 
-    fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
+    fn rows(Session { database, .. }: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
         let rows = database.store().cluster_node().stages()?.into_iter().map(|stages| {
             let versions = [Some(stages.written), Some(stages.durable), Some(stages.committed), stages.checkpointed];
             let versions =

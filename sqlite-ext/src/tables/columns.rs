@@ -6,7 +6,7 @@ use rusqlite::types::Value;
 
 use super::table_function::{TableFunction, text_argument};
 use crate::errors::VfsResult;
-use crate::vfs::Database;
+use crate::session::Session;
 
 pub struct Columns;
 
@@ -15,7 +15,7 @@ impl TableFunction for Columns {
     const ARGUMENTS: &'static [(&'static str, &'static str)] = &[("branch", "TEXT")];
 
     /// Reads the schema at the version that this connection sees, or at the head of another branch.
-    fn rows(database: &mut Database, arguments: &[Option<Value>]) -> VfsResult<Rows> {
+    fn rows(Session { database, .. }: &mut Session, arguments: &[Option<Value>]) -> VfsResult<Rows> {
         let branch = database.branch_named(text_argument(&arguments[0], "branch")?.as_deref())?;
         let own = branch == database.branch();
         let version = if own { database.version()? } else { database.store().branch_head(branch)? };

@@ -5,7 +5,7 @@ use rusqlite::types::Value;
 
 use super::table_function::TableFunction;
 use crate::errors::VfsResult;
-use crate::vfs::Database;
+use crate::session::Session;
 
 pub struct Conflicts;
 
@@ -26,8 +26,8 @@ impl TableFunction for Conflicts {
         ],
     };
 
-    fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
-        let rows = database.conflicts().to_vec().into_iter().map(|conflict| {
+    fn rows(session: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
+        let rows = session.conflicts.clone().into_iter().map(|conflict| {
             Ok(vec![
                 Field::Text(conflict.table),
                 conflict.op.map_or(Field::Null, |op| Field::text(op.name())),

@@ -7,7 +7,7 @@ use rusqlite::vtab::IndexConstraintOp::{self, SQLITE_INDEX_CONSTRAINT_EQ};
 
 use super::table_function::{TableFunction, point_argument, text_argument};
 use crate::errors::{VfsError, VfsResult};
-use crate::vfs::Database;
+use crate::session::Session;
 
 pub struct Diff;
 
@@ -19,7 +19,7 @@ impl TableFunction for Diff {
     const FILTERS: &'static [(usize, IndexConstraintOp)] = &[(0, SQLITE_INDEX_CONSTRAINT_EQ)];
 
     /// Returns the differences. `to_version` defaults to the version that this connection sees.
-    fn rows(database: &mut Database, arguments: &[Option<Value>]) -> VfsResult<Rows> {
+    fn rows(Session { database, .. }: &mut Session, arguments: &[Option<Value>]) -> VfsResult<Rows> {
         let Some(from) = point_argument(&arguments[0], "from_version")? else {
             let message = "from_version is required: give a branch, version, time or tag";
             return Err(VfsError::input(message));

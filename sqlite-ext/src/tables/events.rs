@@ -5,7 +5,7 @@ use rusqlite::types::Value;
 
 use super::table_function::{TableFunction, point_argument, text_argument};
 use crate::errors::VfsResult;
-use crate::vfs::Database;
+use crate::session::Session;
 
 pub struct Events;
 
@@ -20,7 +20,7 @@ impl TableFunction for Events {
         ("snapshot", "TEXT"),
     ];
 
-    fn rows(database: &mut Database, arguments: &[Option<Value>]) -> VfsResult<Rows> {
+    fn rows(Session { database, .. }: &mut Session, arguments: &[Option<Value>]) -> VfsResult<Rows> {
         let branch = database.branch_named(text_argument(&arguments[2], "branch")?.as_deref())?;
         let of = EventsOf {
             from: point_argument(&arguments[0], "from_version")?,

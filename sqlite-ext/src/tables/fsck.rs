@@ -8,7 +8,7 @@ use rusqlite::types::Value;
 
 use super::table_function::{TableFunction, text_argument};
 use crate::errors::VfsResult;
-use crate::vfs::Database;
+use crate::session::Session;
 
 pub struct Fsck;
 
@@ -17,7 +17,7 @@ impl TableFunction for Fsck {
     const ARGUMENTS: &'static [(&'static str, &'static str)] = &[("path", "TEXT")];
     const IS_INNOCUOUS: bool = false;
 
-    fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
+    fn rows(Session { database, .. }: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
         Ok(relations::fsck(database.store().fsck().check()?))
     }
 

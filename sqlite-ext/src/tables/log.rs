@@ -6,7 +6,7 @@ use rusqlite::vtab::IndexConstraintOp;
 
 use super::table_function::{TableFunction, VERSION_FILTERS, text_argument, versions_within};
 use crate::errors::VfsResult;
-use crate::vfs::Database;
+use crate::session::Session;
 
 pub struct Log;
 
@@ -15,7 +15,7 @@ impl TableFunction for Log {
     const ARGUMENTS: &'static [(&'static str, &'static str)] = &[("branch", "TEXT")];
     const FILTERS: &'static [(usize, IndexConstraintOp)] = &VERSION_FILTERS;
 
-    fn rows(database: &mut Database, arguments: &[Option<Value>]) -> VfsResult<Rows> {
+    fn rows(Session { database, .. }: &mut Session, arguments: &[Option<Value>]) -> VfsResult<Rows> {
         let branch = database.branch_named(text_argument(&arguments[0], "branch")?.as_deref())?;
         Ok(relations::log(database.store(), branch, versions_within(&arguments[Self::ARGUMENTS.len()..]))?)
     }

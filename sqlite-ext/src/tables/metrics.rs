@@ -7,14 +7,14 @@ use rusqlite::types::Value;
 
 use super::table_function::TableFunction;
 use crate::errors::VfsResult;
-use crate::vfs::Database;
+use crate::session::Session;
 
 pub struct Metrics;
 
 impl TableFunction for Metrics {
     const RELATION: Relation = maniac_inspect::METRICS;
 
-    fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
+    fn rows(Session { database, .. }: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
         let status = StoreStatus::read(&StoreTables::new(database.store().clone()));
         Ok(maniac_inspect::metrics(&Observation { stores: vec![status], ..Observation::default() }))
     }

@@ -1,23 +1,19 @@
 //! Table-valued functions that describe a store and its history.
 
-mod branches;
 mod changes;
 mod cluster;
 mod columns;
 mod conflicts;
 mod diff;
 mod events;
-mod follower;
 mod fsck;
 mod log;
 mod metrics;
-mod migrations;
 mod origin;
-mod remote;
 mod route_log;
-mod store;
+pub mod routed;
+mod status;
 mod table_function;
-mod tags;
 
 use maniac_history::relations::{self, Relation, Rows};
 use rusqlite::types::Value;
@@ -26,28 +22,28 @@ use rusqlite::{Connection, Result};
 use crate::errors::VfsResult;
 use crate::functions;
 use crate::last_error::ErrorSlot;
-use crate::vfs::Database;
+use crate::session::Session;
 use table_function::{TableEntry, TableFunction};
 
 const TABLES: &[TableEntry] = &[
-    TableEntry::of::<branches::Branches>(),
+    TableEntry::of::<status::Branches>(),
     TableEntry::of::<changes::Changes>(),
     TableEntry::of::<cluster::Cluster>(),
     TableEntry::of::<cluster::Durability>(),
     TableEntry::of::<conflicts::Conflicts>(),
     TableEntry::of::<diff::Diff>(),
     TableEntry::of::<events::Events>(),
-    TableEntry::of::<follower::Follower>(),
+    TableEntry::of::<status::Follower>(),
     TableEntry::of::<fsck::Fsck>(),
     TableEntry::of::<log::Log>(),
     TableEntry::of::<metrics::Metrics>(),
-    TableEntry::of::<migrations::Migrations>(),
+    TableEntry::of::<status::Migrations>(),
     TableEntry::of::<origin::Origin>(),
     TableEntry::of::<columns::Columns>(),
-    TableEntry::of::<remote::Remote>(),
+    TableEntry::of::<status::Remote>(),
     TableEntry::of::<route_log::RouteLog>(),
-    TableEntry::of::<tags::Tags>(),
-    TableEntry::of::<store::Store>(),
+    TableEntry::of::<status::Tags>(),
+    TableEntry::of::<status::Store>(),
     TableEntry::of::<Functions>(),
 ];
 
@@ -68,7 +64,7 @@ impl Functions {
 impl TableFunction for Functions {
     const RELATION: Relation = relations::FUNCTIONS;
 
-    fn rows(_: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
+    fn rows(_: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
         Ok(Functions::list())
     }
 

@@ -7,7 +7,7 @@ use rusqlite::types::Value;
 
 use super::table_function::TableFunction;
 use crate::errors::VfsResult;
-use crate::vfs::Database;
+use crate::session::Session;
 
 pub struct Origin;
 
@@ -25,15 +25,15 @@ impl TableFunction for Origin {
         ],
     };
 
-    fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
-        let store = database.store();
+    fn rows(session: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
+        let store = session.database.store();
         let Some(tracking) = Tracking::read(store)? else { return Ok(Box::new(std::iter::empty())) };
         let url = match Location::of(store) {
             Err(SyncError::NoOrigin { .. }) => None,
             location => Some(location?.url().to_owned()),
         };
         let divergence = tracking.divergence(&store.newest_snapshot(BranchId::MAIN)?.1)?;
-        let thread = database.background_sync.as_ref();
+        let thread = session.background_sync.as_ref();
         let mut row = vec![url.into(), Field::Integer(tracking.commits() as i64)];
         row.extend(
             [divergence.has_outgoing, divergence.has_incoming, thread.is_some()].map(|is| Field::Integer(is.into())),

@@ -1,12 +1,12 @@
 //! `maniac_route_log`: one row per routed query of the connection.
 
 use maniac_history::relations::{Field, Relation, Rows, Type};
+use maniac_router::LoggedQuery;
 use rusqlite::types::Value;
 
 use super::table_function::TableFunction;
 use crate::errors::VfsResult;
-use crate::router_state::LoggedQuery;
-use crate::vfs::Database;
+use crate::session::Session;
 
 pub struct RouteLog;
 
@@ -27,13 +27,24 @@ impl TableFunction for RouteLog {
     };
     const IS_INNOCUOUS: bool = false;
 
-    fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
-        let rows = database.router()?.log.clone().into_iter().map(|LoggedQuery { id, sql, choice, elapsed_ms }| {
-            let [store_ms, mirror_ms] = choice.costs.map_or([Field::Null, Field::Null], |costs| costs.map(Field::Real));
-            let [route, stage] = [choice.engine.name(), choice.stage.name()].map(Field::text);
-            let (id, elapsed_ms) = (Field::Integer(id), Field::Real(elapsed_ms));
-            Ok(vec![id, Field::Text(sql), route, Field::Text(choice.reason), stage, store_ms, mirror_ms, elapsed_ms])
-        });
+    fn rows(session: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
+        let rows =
+            session.router()?.lock().log.clone().into_iter().map(|LoggedQuery { id, sql, choice, elapsed_ms }| {
+                let [store_ms, mirror_ms] =
+                    choice.costs.map_or([Field::Null, Field::Null], |costs| costs.map(Field::Real));
+                let [route, stage] = [choice.engine.name(), choice.stage.name()].map(Field::text);
+                let (id, elapsed_ms) = (Field::Integer(id), Field::Real(elapsed_ms));
+                Ok(vec![
+                    id,
+                    Field::Text(sql),
+                    route,
+                    Field::Text(choice.reason),
+                    stage,
+                    store_ms,
+                    mirror_ms,
+                    elapsed_ms,
+                ])
+            });
         Ok(Box::new(rows))
     }
 }

@@ -16,10 +16,10 @@ use rusqlite::vtab::{
 };
 use rusqlite::{Connection, Result, ffi};
 
-use crate::connection::with_database;
+use crate::connection::with_session;
 use crate::errors::{VfsError, VfsResult, catch_panic};
 use crate::last_error::ErrorSlot;
-use crate::vfs::Database;
+use crate::session::Session;
 
 /// A table-valued function over the connection's store.
 pub trait TableFunction: 'static {
@@ -37,7 +37,7 @@ pub trait TableFunction: 'static {
 
     /// Returns the rows. `arguments` has an entry for each of `ARGUMENTS` and then for each of
     /// `FILTERS`, which is `None` if it was not given.
-    fn rows(database: &mut Database, arguments: &[Option<Value>]) -> VfsResult<Rows>;
+    fn rows(session: &mut Session, arguments: &[Option<Value>]) -> VfsResult<Rows>;
 
     /// Returns the rows if the call does not need the connection's store. Otherwise `rows` is
     /// called.
@@ -201,7 +201,9 @@ unsafe impl<T: TableFunction> VTabCursor for Cursor<T> {
         let rows = catch_panic(|| match T::rows_without_store(&self.arguments).transpose() {
             Some(rows) => rows,
             // SAFETY: `db` is the connection that is running this query.
-            None => unsafe { with_database(self.db, |database| T::rows(database, &self.arguments)) },
+            None => {
+                with_session(&unsafe { Connection::from_handle(self.db) }?, |session| T::rows(session, &self.arguments))
+            }
         });
         self.rows = Some(rows.map_err(|error| self.failed(error))?);
         self.next()

@@ -5,17 +5,13 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version, duration};
 use maniac_connection::{ConnectionId, Journalled, Level, Process, StoreCommitter, Target};
-use maniac_follow::FileFollower;
 use maniac_history::Stream;
-use maniac_store::{Durability, OpenOptions, QueueTicket, Store, VersionRef};
+use maniac_sqlite_host::private_connection::encode_uri_part;
+use maniac_store::{Durability, OpenOptions, QueueTicket, Snapshot, Store, VersionRef};
 use rusqlite::ffi;
 
-use super::freshness::Freshness;
-use super::uri::{self, Request};
-use crate::background_thread::BackgroundThread;
-use crate::conflict_report::Conflict;
+use super::uri::Request;
 use crate::errors::{VfsError, VfsResult, warn};
-use crate::router_state::RouterState;
 
 /// The state that all databases of this process share.
 pub static PROCESS: LazyLock<Arc<Process>> = LazyLock::new(|| Process::new(warn));
@@ -55,8 +51,6 @@ pub enum Pragma {
 
 pub struct Database {
     connection: maniac_connection::Database,
-    /// The conflicts of the last apply or merge.
-    conflicts: Vec<Conflict>,
     /// The stream that was used last. Its cached schemas serve a consumer that polls.
     stream: Option<Stream>,
     /// For a replica of a bucket, the request that reopens it after the bucket is uploaded again.
@@ -65,19 +59,13 @@ pub struct Database {
     last_upload_poll: Instant,
     /// True if SQLite shares this file with a second connection, which may want another branch.
     pub is_shared: bool,
-    /// The follower that `maniac_follow` or `follow=` has started on this connection.
-    pub follower: Option<FileFollower>,
-    /// Set if transactions must not begin while that follower is behind.
-    freshness: Option<Freshness>,
-    /// The thread that `maniac_sync` has started on this connection.
-    pub background_sync: Option<BackgroundThread>,
     /// True if the connection sees no later commits, as with `at=`.
     pub is_at_fixed_version: bool,
-    router: Option<Box<RouterState>>,
 }
 
 impl Database {
-    pub fn open(request: &Request) -> VfsResult<Database> {
+    /// Opens the requested store, or the replica of a bucket, and resumes its replication.
+    pub fn open_store(request: &Request) -> VfsResult<Arc<Store>> {
         let url = request.path.to_str().filter(|name| maniac_remote::is_url(name));
         let store = match url {
             Some(_) if !request.read_only => {
@@ -85,8 +73,7 @@ impl Database {
                 return Err(VfsError::input(message).on_opening());
             }
             Some(url) => {
-                let query =
-                    request.cache_dir.as_deref().map(|path| format!("?cache_dir={}", uri::encode_uri_part(path)));
+                let query = request.cache_dir.as_deref().map(|path| format!("?cache_dir={}", encode_uri_part(path)));
                 maniac_remote::replica(&format!("{url}{}", query.unwrap_or_default()), &request.key)?
             }
             None => {
@@ -100,7 +87,11 @@ impl Database {
             tracing::warn!(%error, "cannot start the uploader");
             warn(&format!("cannot upload {}: {error}", store.path().display()));
         }
-        let following = request.follow.as_deref().map(|file| Freshness::follow(&store, file)).transpose()?;
+        Ok(store)
+    }
+
+    /// Opens the requested branch and version of a store.
+    pub fn open(store: Arc<Store>, request: &Request) -> VfsResult<Database> {
         if request.at.is_some() || request.has_no_locks {
             store.cluster_node().wait_for_pending()?;
         }
@@ -114,22 +105,16 @@ impl Database {
         };
         let at = request.at.clone().map(|at| store.refs().resolve(branch, at)).transpose()?;
         let at = at.or(request.has_no_locks.then(|| store.branch_head(branch)).transpose()?);
-        let (follower, freshness) = following.filter(|_| branch == BranchId::MAIN && at.is_none()).unzip();
         let target = Target { branch, at, read_only: request.read_only };
         let connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
-        let bucket = url.map(|_| request.clone());
+        let bucket = request.path.to_str().is_some_and(maniac_remote::is_url).then(|| request.clone());
         Ok(Database {
             connection,
-            conflicts: Vec::new(),
             stream: None,
             bucket,
             last_upload_poll: Instant::now(),
             is_shared: false,
-            follower,
-            freshness,
-            background_sync: None,
             is_at_fixed_version: at.is_some(),
-            router: None,
         })
     }
 
@@ -140,13 +125,6 @@ impl Database {
         let staleness = *self.connection.max_staleness();
         self.connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
         *self.connection.max_staleness() = staleness;
-        self.router = None;
-    }
-
-    pub fn router(&mut self) -> VfsResult<&mut RouterState> {
-        let router =
-            self.router.take().map_or_else(|| RouterState::new(self.store(), self.branch()).map(Box::new), Ok)?;
-        Ok(self.router.insert(router))
     }
 
     /// Starts the uploader if another process has enabled uploads. Checks at most once a second.
@@ -163,7 +141,7 @@ impl Database {
     /// Closes the database. The last connection of this process also finishes pending uploads.
     pub fn close(self) {
         let store = self.connection.store().clone();
-        drop((self.background_sync, self.follower, self.connection));
+        drop(self.connection);
         // This process may exit next, and may have the only copy of commits that were acknowledged
         // early.
         if let Err(error) = store.cluster_node().wait_for_pending() {
@@ -199,14 +177,6 @@ impl Database {
         self.connection.journalled()
     }
 
-    pub fn conflicts(&self) -> &[Conflict] {
-        &self.conflicts
-    }
-
-    pub fn set_conflicts(&mut self, conflicts: Vec<Conflict>) {
-        self.conflicts = conflicts;
-    }
-
     pub fn set_merged(&mut self, merged: Option<(BranchId, Version)>) {
         self.connection.set_merged(merged);
     }
@@ -216,12 +186,10 @@ impl Database {
         name.map_or(Ok(self.branch()), |name| Ok(self.store().refs().branch(name)?.id))
     }
 
-    /// Returns a URI for this connection's branch. `keyfile` is empty because the store is already
-    /// unlocked, and the process's key may belong to another store.
-    pub fn branch_uri(&self) -> VfsResult<String> {
-        let path = uri::encode_uri_part(&self.store().path().to_string_lossy());
-        let branch = uri::encode_uri_part(&self.store().refs().branch_by_id(self.branch())?.name);
-        Ok(format!("file:{path}?branch={branch}&keyfile="))
+    /// Returns the snapshot that this connection sees.
+    pub fn snapshot(&mut self) -> VfsResult<Snapshot> {
+        let version = self.version()?;
+        Ok(self.store().snapshot(self.branch(), version)?)
     }
 
     /// Returns the version that this connection sees.
@@ -257,17 +225,12 @@ impl Database {
             && self.connection.level() == Level::Unlocked
             && !self.store().is_in_place()
         {
-            let again = Database::open(request)?;
+            let again = Database::open(Database::open_store(request)?, request)?;
             if again.store().id() != self.store().id() {
                 let message = format!("{} now contains a different store: open it again", request.path.display());
                 return Err(VfsError::new(Kind::Unavailable, message));
             }
             *self = again;
-        }
-        if let (Some(freshness), Some(follower)) = (&mut self.freshness, &self.follower)
-            && self.connection.level() == Level::Unlocked
-        {
-            freshness.renew(self.connection.store(), follower)?;
         }
         Ok(self.connection.lock(level, connection.map(ConnectionId))?)
     }

@@ -5,14 +5,15 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use maniac_base::Kind;
 use rusqlite::ffi;
 
-use super::database::{Database, Pragma};
+use super::database::Pragma;
 use super::journal::Journal;
 use super::waiting;
 use crate::errors::{VfsError, VfsResult, catch_panic};
 use crate::last_error::{ErrorSlot, report};
+use crate::session::Session;
 
 pub enum OpenFile {
-    Database(Box<Database>),
+    Database(Box<Session>),
     Journal(Journal),
 }
 
@@ -28,18 +29,18 @@ pub struct FileHandle {
     pub was_busy: bool,
 }
 
-/// Returns the database of a file handle, if this VFS opened it.
+/// Returns the session of a file handle, if this VFS opened it.
 ///
 /// # Safety
 /// `file` is null, or stays open and is not otherwise used while the result lives.
-pub unsafe fn database_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Database> {
+pub unsafe fn session_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Session> {
     // SAFETY: guaranteed by the caller. Only our handles have `METHODS`.
     unsafe {
         if file.is_null() || (*file).pMethods != &raw const METHODS {
             return None;
         }
         match &mut *(*file.cast::<FileHandle>()).file {
-            OpenFile::Database(database) => Some(database),
+            OpenFile::Database(session) => Some(session),
             OpenFile::Journal(_) => None,
         }
     }
@@ -106,8 +107,8 @@ unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
     contain(ErrorSlot::of_thread, || {
         // SAFETY: `open` leaked the box into the handle, and SQLite closes a file once.
         let file = unsafe { Box::from_raw((*file.cast::<FileHandle>()).file) };
-        if let OpenFile::Database(database) = *file {
-            database.close();
+        if let OpenFile::Database(session) = *file {
+            session.close();
         }
         Ok(ffi::SQLITE_OK)
     })
@@ -121,8 +122,8 @@ unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, out: *mut c_void, amount
         let connection = connection_of(file);
         on_file(file, |file| {
             let whole = match file {
-                OpenFile::Database(database) => {
-                    let read = waiting::read_for(connection, || database.read(out, offset));
+                OpenFile::Database(session) => {
+                    let read = waiting::read_for(connection, || session.database.read(out, offset));
                     if read.is_err() && waiting::is_interrupted(connection) {
                         return Ok(ffi::SQLITE_INTERRUPT);
                     }
@@ -146,7 +147,7 @@ unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, bytes: *const c_void, a
     unsafe {
         on_file(file, |file| {
             match file {
-                OpenFile::Database(database) => database.write(bytes, offset)?,
+                OpenFile::Database(session) => session.database.write(bytes, offset)?,
                 OpenFile::Journal(journal) => journal.write(bytes, offset as usize).map_err(spill_error)?,
             }
             Ok(ffi::SQLITE_OK)
@@ -159,7 +160,7 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: i64) -> c_int 
     unsafe {
         on_file(file, |file| {
             match file {
-                OpenFile::Database(database) => database.truncate(size as u64)?,
+                OpenFile::Database(session) => session.database.truncate(size as u64)?,
                 OpenFile::Journal(journal) => journal.truncate(size as usize),
             }
             Ok(ffi::SQLITE_OK)
@@ -178,7 +179,7 @@ unsafe extern "C" fn file_size(file: *mut ffi::sqlite3_file, size: *mut i64) -> 
     unsafe {
         on_file(file, |file| {
             *size = match file {
-                OpenFile::Database(database) => database.size()? as i64,
+                OpenFile::Database(session) => session.database.size()? as i64,
                 OpenFile::Journal(journal) => journal.len() as i64,
             };
             Ok(ffi::SQLITE_OK)
@@ -191,8 +192,8 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
     unsafe {
         let connection = connection_of(file);
         let code = on_file(file, |file| {
-            if let OpenFile::Database(database) = file {
-                let locked = database.lock(level, (!connection.is_null()).then(|| connection.addr()));
+            if let OpenFile::Database(session) = file {
+                let locked = session.lock(level, (!connection.is_null()).then(|| connection.addr()));
                 if locked.as_ref().is_err_and(VfsError::is_busy) && waiting::is_interrupted(connection) {
                     // With `SQLITE_BUSY`, the busy handler would keep waiting.
                     return Ok(ffi::SQLITE_INTERRUPT);
@@ -216,8 +217,8 @@ unsafe extern "C" fn unlock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int
     unsafe {
         let connection = connection_of(file);
         on_file(file, |file| {
-            if let OpenFile::Database(database) = file
-                && let Some(ticket) = database.unlock(level)
+            if let OpenFile::Database(session) = file
+                && let Some(ticket) = session.database.unlock(level)
             {
                 waiting::record_ticket(ticket, connection);
             }
@@ -241,25 +242,25 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
             // sign of a shared cache.
             let before = std::mem::replace(&mut (*file.cast::<FileHandle>()).connection, argument.cast());
             return on_file(file, |file| {
-                if let OpenFile::Database(database) = file {
-                    database.is_shared = !before.is_null();
+                if let OpenFile::Database(session) = file {
+                    session.database.is_shared = !before.is_null();
                 }
                 Ok(ffi::SQLITE_OK)
             });
         }
         let connection = (*file.cast::<FileHandle>()).connection;
         on_file(file, |file| match (file, op) {
-            (OpenFile::Database(database), ffi::SQLITE_FCNTL_SYNC) => {
+            (OpenFile::Database(session), ffi::SQLITE_FCNTL_SYNC) => {
                 let super_journal = argument.cast::<c_char>().cast_const();
                 let super_journal = (!super_journal.is_null()).then(|| CStr::from_ptr(super_journal).to_bytes());
-                database.commit(super_journal)?;
+                session.database.commit(super_journal)?;
                 Ok(ffi::SQLITE_OK)
             }
-            (OpenFile::Database(database), ffi::SQLITE_FCNTL_COMMIT_PHASETWO) => {
-                database.finish_commit()?;
+            (OpenFile::Database(session), ffi::SQLITE_FCNTL_COMMIT_PHASETWO) => {
+                session.database.finish_commit()?;
                 Ok(ffi::SQLITE_OK)
             }
-            (OpenFile::Database(database), ffi::SQLITE_FCNTL_PRAGMA) => {
+            (OpenFile::Database(session), ffi::SQLITE_FCNTL_PRAGMA) => {
                 let autocommit = connection.is_null() || ffi::sqlite3_get_autocommit(*connection) != 0;
                 let texts = argument.cast::<*mut c_char>();
                 let text = |n: usize| {
@@ -267,7 +268,7 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
                     (!text.is_null()).then(|| CStr::from_ptr(text).to_string_lossy().into_owned())
                 };
                 let (name, value) = (text(1).unwrap_or_default(), text(2));
-                let (code, answer) = match database.pragma(&name, value.as_deref(), autocommit) {
+                let (code, answer) = match session.database.pragma(&name, value.as_deref(), autocommit) {
                     Ok(Pragma::Unhandled) => return Ok(ffi::SQLITE_NOTFOUND),
                     Ok(Pragma::Ignored) => {
                         // A pragma that the VFS handles always has a result column, which drivers
@@ -282,8 +283,8 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
                 *texts = host_string(&answer);
                 Ok(code)
             }
-            (OpenFile::Database(database), ffi::SQLITE_FCNTL_LOCKSTATE) => {
-                *argument.cast::<c_int>() = database.level();
+            (OpenFile::Database(session), ffi::SQLITE_FCNTL_LOCKSTATE) => {
+                *argument.cast::<c_int>() = session.database.level();
                 Ok(ffi::SQLITE_OK)
             }
             (_, ffi::SQLITE_FCNTL_VFSNAME) => {

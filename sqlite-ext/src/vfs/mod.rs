@@ -16,7 +16,6 @@
 
 mod database;
 mod file;
-mod freshness;
 mod journal;
 mod names;
 mod open;
@@ -27,8 +26,8 @@ mod uri;
 mod waiting;
 
 pub use database::{Database, PROCESS, finish_uploads};
-pub use file::database_of;
-pub use parent::{NAME, platform_name};
+pub use file::session_of;
+pub use parent::platform_name;
 pub use register::{become_default, register};
-pub use uri::{INTERNAL, RESERVED_PREFIX, encode_uri_part};
+pub use uri::Request;
 pub use waiting::{find_is_interrupted, is_interrupted, is_reader_interrupted};

@@ -6,14 +6,15 @@ use std::path::PathBuf;
 use maniac_disk::os::path_from_bytes;
 use rusqlite::ffi;
 
-use super::database::{Database, PROCESS};
-use super::file::{FileHandle, METHODS, OpenFile, contain, database_of};
+use super::database::PROCESS;
+use super::file::{FileHandle, METHODS, OpenFile, contain, session_of};
 use super::journal::Journal;
 use super::parent::{forwards_plain_files, parent};
 use super::private_cache;
 use super::uri::{self, PlainName, Request};
 use crate::errors::VfsError;
 use crate::last_error::{ErrorSlot, report};
+use crate::session::Session;
 
 const NAMED: c_int = ffi::SQLITE_OPEN_MAIN_DB | ffi::SQLITE_OPEN_MAIN_JOURNAL;
 
@@ -31,7 +32,7 @@ unsafe fn belongs_to_parent(vfs: *mut ffi::sqlite3_vfs, name: *const c_char, fla
         } else if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
             !uri::names_a_store(CStr::from_ptr(name).to_bytes())
         } else {
-            database_of(ffi::sqlite3_database_file_object(name)).is_none()
+            session_of(ffi::sqlite3_database_file_object(name)).is_none()
         }
     }
 }
@@ -95,22 +96,22 @@ pub unsafe extern "C" fn open(
                     .map(|key| CStr::from_ptr(key).to_string_lossy().into_owned())
                     .chain(plain.iter().flat_map(PlainName::parameters).map(|(key, _)| key))
                     .collect();
-                let database = Request::new(path, flags, &keys, parameter).and_then(|request| Database::open(&request));
-                let database = database.map_err(VfsError::on_opening);
-                if let (Err(error), None) = (&database, parameter("quiet")) {
+                let session = Request::new(path, flags, &keys, parameter).and_then(|request| Session::open(&request));
+                let session = session.map_err(VfsError::on_opening);
+                if let (Err(error), None) = (&session, parameter("quiet")) {
                     eprintln!("{}", error.labelled());
                 }
-                OpenFile::Database(Box::new(database?))
+                OpenFile::Database(Box::new(session?))
             } else {
                 let file = ffi::sqlite3_database_file_object(name);
-                let database =
-                    database_of(file).ok_or_else(|| VfsError::input("a journal without its database").on_opening())?;
+                let Session { database, .. } =
+                    session_of(file).ok_or_else(|| VfsError::input("a journal without its database").on_opening())?;
                 connection = (*file.cast::<FileHandle>()).connection;
                 let store = database.store();
                 OpenFile::Journal(Journal::new(store.path().to_owned(), store.is_encrypted(), database.journalled()))
             };
             if !out_flags.is_null() {
-                let read_only = matches!(&opened, OpenFile::Database(database) if database.is_read_only());
+                let read_only = matches!(&opened, OpenFile::Database(session) if session.database.is_read_only());
                 let mode = if read_only { ffi::SQLITE_OPEN_READONLY } else { ffi::SQLITE_OPEN_READWRITE };
                 *out_flags = flags & !(ffi::SQLITE_OPEN_READONLY | ffi::SQLITE_OPEN_READWRITE) | mode;
             }

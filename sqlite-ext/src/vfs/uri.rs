@@ -4,16 +4,12 @@ use std::borrow::Cow;
 use std::path::PathBuf;
 
 use maniac_disk::os::path_from_bytes;
+use maniac_sqlite_host::private_connection::{INTERNAL, RESERVED_PREFIX};
 use maniac_store::{Compression, KeyChoice, Store, VersionRef};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
+use percent_encoding::percent_decode;
 use rusqlite::ffi;
 
 use crate::errors::{VfsError, VfsResult};
-
-/// The branches with this prefix belong to migrations and clones, and are read-only for users.
-pub const RESERVED_PREFIX: &str = "maniac/";
-/// The parameter with which the extension itself writes to such a branch.
-pub const INTERNAL: &str = "_maniac_internal";
 
 #[derive(Clone)]
 pub struct Request {
@@ -175,12 +171,6 @@ fn is_store(path: &[u8]) -> bool {
 /// Decodes percent escapes. As in SQLite, a `%` without two hexadecimal digits is kept.
 fn decode(text: &[u8]) -> Vec<u8> {
     percent_decode(text).collect()
-}
-
-/// Percent-encodes a path or parameter value for a URI.
-pub fn encode_uri_part(text: &str) -> String {
-    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]

@@ -1,0 +1,43 @@
+//! Reads the foreign keys that a database declares.
+
+use maniac_sqlite_format::quote_identifier;
+use rusqlite::{Connection, Result};
+
+/// A foreign key, which need not be valid. Its names are spelled as they were declared.
+pub struct ForeignKey {
+    /// The referring table.
+    pub child: String,
+    /// The referenced table.
+    pub parent: String,
+    /// Each referring column, with the referenced one. That is `None` if the key refers to a
+    /// primary key that the parent does not have.
+    pub columns: Vec<(String, Option<String>)>,
+}
+
+impl ForeignKey {
+    /// Returns the foreign keys of the database named `schema`, table by table.
+    ///
+    /// # Errors
+    /// Fails if the schema cannot be read.
+    pub fn all(db: &Connection, schema: &str) -> Result<Vec<ForeignKey>> {
+        // Only ordinary tables are asked for their keys, because other parents may not compile.
+        let mut query = db.prepare(&format!(
+            r#"SELECT s.name, f."table", f.seq, f."from", CASE
+                 WHEN f."to" NOT NULL OR lower(f."table") IN
+                   (SELECT lower(name) FROM {0}.sqlite_schema WHERE type != 'trigger' AND NOT rootpage) THEN f."to"
+                 ELSE (SELECT name FROM main.pragma_table_info(f."table", ?1) WHERE pk = f.seq + 1) END
+               FROM {0}.sqlite_schema s, main.pragma_foreign_key_list(s.name, ?1) f
+               WHERE s.type = 'table' ORDER BY s.rowid, f.id, f.seq"#,
+            quote_identifier(schema)
+        ))?;
+        let mut keys: Vec<ForeignKey> = Vec::new();
+        for row in query.query_map([schema], |row| row.try_into())? {
+            let (child, parent, position, from, to): (_, _, u32, _, _) = row?;
+            match keys.last_mut().filter(|_| position > 0) {
+                Some(key) => key.columns.push((from, to)),
+                None => keys.push(ForeignKey { child, parent, columns: vec![(from, to)] }),
+            }
+        }
+        Ok(keys)
+    }
+}

@@ -1,0 +1,25 @@
+//! Runs SQL on the host's SQLite, for merges, migrations and the router.
+//!
+//! Those crates take a connection and a [`Branch`], and reach the VFS only through [`Vfs`]. See
+//! docs/design/104-the-sqlite-shell.md.
+
+#![warn(missing_docs)]
+
+mod branch;
+mod error;
+mod foreign_key;
+mod messages;
+pub mod private_connection;
+mod temp_triggers;
+mod transaction;
+mod values;
+
+pub use branch::{Branch, Vfs};
+pub use error::HostError;
+pub use foreign_key::ForeignKey;
+pub use messages::{Cause, error_in_object, is_constraint, is_refusal};
+pub use transaction::Atomic;
+pub use values::{base_value, sql_value};
+
+#[cfg(test)]
+mod tests;

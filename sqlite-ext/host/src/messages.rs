@@ -1,0 +1,74 @@
+//! Classifies SQLite's errors. No other file of the extension matches the text of their messages.
+
+use maniac_base::Kind;
+use rusqlite::{ErrorCode, ffi};
+
+/// The cause of an error that SQLite has no result code for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// A table does not exist.
+    MissingTable,
+    /// The connection lacks the module of a virtual table.
+    MissingModule,
+    /// The connection lacks a function or a collation.
+    MissingFunction,
+    /// The connection lacks the tokenizer of a full-text index, or cannot construct it.
+    MissingTokenizer,
+    /// A foreign key refers to columns that are not a key.
+    ForeignKeyMismatch,
+    /// A view has no trigger for the operation.
+    ReadOnlyView,
+    /// The schema has a statement of another dialect, which SQLite reports as corruption.
+    UnknownSyntax,
+}
+
+impl Cause {
+    /// Returns the cause that a message of SQLite names, if it is one of these.
+    pub fn of(message: impl ToString) -> Option<Cause> {
+        Some(match message.to_string() {
+            text if text.starts_with("no such table") => Cause::MissingTable,
+            text if text.starts_with("no such module") => Cause::MissingModule,
+            text if text.starts_with("no such function") || text.starts_with("no such collation") => {
+                Cause::MissingFunction
+            }
+            text if text.starts_with("foreign key mismatch") => Cause::ForeignKeyMismatch,
+            text if text.starts_with("cannot modify") => Cause::ReadOnlyView,
+            text if text.starts_with("malformed database schema") && !text.contains("rootpage") => Cause::UnknownSyntax,
+            text if text.contains("tokenizer") => Cause::MissingTokenizer,
+            _ => return None,
+        })
+    }
+}
+
+/// Returns the reason if the message of an ALTER TABLE blames the object of this type and name.
+pub fn error_in_object<'m>(message: &'m str, kind: &str, name: &str) -> Option<&'m str> {
+    let rest = message.strip_prefix(&format!("error in {kind} {name}"))?;
+    rest.strip_prefix(": ").or(rest.strip_prefix(" after rename: "))
+}
+
+/// Returns true if the error is a constraint violation.
+pub fn is_constraint(error: &rusqlite::Error) -> bool {
+    error.sqlite_error_code() == Some(ErrorCode::ConstraintViolation)
+}
+
+/// Returns true if SQLite rejected a statement for its text or a constraint, rather than for an I/O
+/// or locking problem.
+pub fn is_refusal(error: &rusqlite::Error) -> bool {
+    error
+        .sqlite_error()
+        .is_some_and(|error| matches!(error.extended_code & 0xff, ffi::SQLITE_ERROR | ffi::SQLITE_CONSTRAINT))
+}
+
+pub fn kind_of(error: &ffi::Error) -> Kind {
+    match (error.extended_code, error.extended_code & 0xff) {
+        (ffi::SQLITE_BUSY_SNAPSHOT, _) => Kind::Stale,
+        (ffi::SQLITE_IOERR_DATA, _) | (_, ffi::SQLITE_CORRUPT) => Kind::Corrupt,
+        (_, ffi::SQLITE_BUSY | ffi::SQLITE_LOCKED) => Kind::Busy,
+        (_, ffi::SQLITE_INTERRUPT) => Kind::Interrupted,
+        (_, ffi::SQLITE_CANTOPEN) => Kind::NotFound,
+        (_, ffi::SQLITE_READONLY) => Kind::ReadOnly,
+        (_, ffi::SQLITE_IOERR | ffi::SQLITE_NOMEM) => Kind::Unavailable,
+        (_, ffi::SQLITE_FULL) => Kind::Full,
+        _ => Kind::Input,
+    }
+}

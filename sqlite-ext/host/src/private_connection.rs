@@ -1,0 +1,77 @@
+//! Opens the extension's own connections to a store that this process has open already.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::BranchId;
+use maniac_store::{Snapshot, Store};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, OpenFlags};
+
+use crate::error::Result;
+
+/// The branches with this prefix belong to migrations and clones, and are read-only for users.
+pub const RESERVED_PREFIX: &str = "maniac/";
+/// The parameter with which the extension itself writes to such a branch.
+pub const INTERNAL: &str = "_maniac_internal";
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Opens a read-only connection to a snapshot.
+///
+/// # Errors
+/// Fails if its branch was dropped, or its version pruned.
+pub fn to_snapshot(snapshot: &Snapshot) -> Result<Connection> {
+    open(snapshot.store(), snapshot.branch(), &format!("at={}", snapshot.version()))
+}
+
+/// Opens a branch for writing, even if it is read-only for users.
+///
+/// # Errors
+/// Fails if the branch was dropped.
+pub fn to_branch(store: &Arc<Store>, branch: BranchId) -> Result<Connection> {
+    let db = open(store, branch, &format!("{INTERNAL}=1"))?;
+    db.busy_timeout(BUSY_TIMEOUT)?;
+    disable_actions(&db)?;
+    Ok(db)
+}
+
+/// Opens an empty database in memory.
+///
+/// # Errors
+/// Fails if SQLite is out of memory.
+pub fn in_memory() -> Result<Connection> {
+    let db = Connection::open_in_memory()?;
+    db.pragma_update(None, "temp_store", "memory")?;
+    disable_actions(&db)?;
+    Ok(db)
+}
+
+/// Turns off triggers and foreign keys, and allows writes to shadow tables.
+fn disable_actions(db: &Connection) -> rusqlite::Result<()> {
+    use DbConfig::{SQLITE_DBCONFIG_DEFENSIVE, SQLITE_DBCONFIG_ENABLE_FKEY, SQLITE_DBCONFIG_ENABLE_TRIGGER};
+    let options = [SQLITE_DBCONFIG_ENABLE_TRIGGER, SQLITE_DBCONFIG_ENABLE_FKEY, SQLITE_DBCONFIG_DEFENSIVE];
+    options.into_iter().try_for_each(|option| db.set_db_config(option, false).map(drop))
+}
+
+fn open(store: &Arc<Store>, branch: BranchId, parameter: &str) -> Result<Connection> {
+    let flags = OpenFlags::default().difference(OpenFlags::SQLITE_OPEN_CREATE) | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
+    Ok(Connection::open_with_flags(format!("{}&{parameter}", branch_uri(store, branch)?), flags)?)
+}
+
+/// Returns the URI of a branch. `keyfile` is empty because the store is already unlocked, and the
+/// process's key may belong to another store.
+///
+/// # Errors
+/// Fails if the branch was dropped.
+pub fn branch_uri(store: &Arc<Store>, branch: BranchId) -> Result<String> {
+    let path = encode_uri_part(&store.path().to_string_lossy());
+    let branch = encode_uri_part(&store.refs().branch_by_id(branch)?.name);
+    Ok(format!("file:{path}?vfs=maniac&keyfile=&branch={branch}"))
+}
+
+/// Percent-encodes a path or parameter value for a URI.
+pub fn encode_uri_part(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
+}

@@ -1,0 +1,88 @@
+//! Makes an operation atomic, whether or not the user has a transaction open.
+
+use maniac_store::Snapshot;
+use rusqlite::Connection;
+
+use crate::branch::Vfs;
+use crate::error::Result;
+use crate::temp_triggers;
+
+/// A transaction, or a savepoint in the user's transaction. It rolls back unless committed.
+pub struct Atomic<'c> {
+    db: &'c Connection,
+    vfs: &'c dyn Vfs,
+    savepoint: bool,
+    done: bool,
+    temp_triggers: Vec<String>,
+}
+
+impl<'c> Atomic<'c> {
+    /// Begins the transaction. With `now`, takes the write lock immediately instead of at the first
+    /// write.
+    ///
+    /// # Errors
+    /// `Busy` if another connection keeps the lock.
+    pub fn begin(db: &'c Connection, vfs: &'c dyn Vfs, now: bool) -> Result<Atomic<'c>> {
+        let savepoint = !db.is_autocommit();
+        let begin = match (savepoint, now) {
+            (true, _) => "SAVEPOINT maniac_apply",
+            (false, false) => "BEGIN",
+            (false, true) => "BEGIN IMMEDIATE",
+        };
+        vfs.execute(db, begin)?;
+        Ok(Atomic { db, vfs, savepoint, done: false, temp_triggers: Vec::new() })
+    }
+
+    /// Disables TEMP triggers until the commit or rollback.
+    ///
+    /// # Errors
+    /// Fails if a trigger cannot be dropped.
+    pub fn hide_temp_triggers(&mut self) -> Result<()> {
+        self.temp_triggers = temp_triggers::hide(self.db)?;
+        Ok(())
+    }
+
+    /// Commits, and records that the transaction merges `source`.
+    ///
+    /// # Errors
+    /// Fails as [`Atomic::commit`] does.
+    pub fn commit_merge(self, source: &Snapshot) -> Result<()> {
+        let Atomic { db, vfs, .. } = self;
+        // This write forces a commit. A merge must be recorded even if it changes nothing here, so
+        // that later merges do not report the same conflicts.
+        let version: i64 = db.query_row("PRAGMA main.user_version", (), |row| row.get(0))?;
+        db.execute_batch(&format!("PRAGMA main.user_version = {version}"))?;
+        vfs.set_merged(db, Some((source.branch(), source.version())))?;
+        let committed = self.commit();
+        vfs.set_merged(db, None).and(committed)
+    }
+
+    /// Commits the transaction, or releases the savepoint.
+    ///
+    /// # Errors
+    /// Nothing has changed after an error, unless it says that the commit is in doubt.
+    pub fn commit(mut self) -> Result<()> {
+        temp_triggers::restore(self.db, &self.temp_triggers)?;
+        let end = if self.savepoint { "RELEASE maniac_apply" } else { "COMMIT" };
+        self.vfs.execute(self.db, end)?;
+        self.done = true;
+        Ok(())
+    }
+}
+
+impl Drop for Atomic<'_> {
+    fn drop(&mut self) {
+        // SQLite may already have rolled back, after an I/O error.
+        if self.done || self.db.is_autocommit() {
+            return;
+        }
+        let undo = if self.savepoint { "ROLLBACK TO maniac_apply; RELEASE maniac_apply" } else { "ROLLBACK" };
+        if self.db.execute_batch(undo).is_err() {
+            // After an interrupt, ROLLBACK cannot run until the calling statement ends. However,
+            // SQLite rolls back when a writing statement is interrupted, so start one. It has no
+            // white space, where the parser checks for interrupts. Without an interrupt, VACUUM
+            // just fails inside a transaction.
+            let _ = self.db.execute_batch("VACUUM;");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Applies a changeset to one database of a connection, for `maniac_apply`.
+
+use maniac_changeset::{Item, Reader, Target};
+use maniac_sqlite_host::{Atomic, Vfs};
+use rusqlite::Connection;
+
+use super::engine::Engine;
+use super::foreign_keys::Violations;
+use super::guard::SettingsGuard;
+use super::virtual_tables;
+use crate::conflict::Policy;
+use crate::error::Result;
+use crate::outcome::Applied;
+
+/// Applies a changeset atomically to the database named `schema`, which need not be a store.
+///
+/// # Errors
+/// `TableMismatch`, or `Host` if the changeset is malformed or a statement fails.
+pub fn apply(db: &Connection, vfs: &dyn Vfs, schema: &str, changeset: &[u8], policy: Policy) -> Result<Applied> {
+    // Validate the whole changeset before applying any of it.
+    for item in Reader::new(changeset) {
+        item?;
+    }
+    let guard = SettingsGuard::new(db)?;
+    let mut atomic = Atomic::begin(db, vfs, false)?;
+    atomic.hide_temp_triggers()?;
+    let translated = virtual_tables::translate(db, schema, changeset)?;
+    let indexes = virtual_tables::RawIndexes::before(db, schema, &translated);
+    let changeset = &translated.changeset[..];
+    let tables = changed_tables(changeset)?;
+    let dangling = || Violations::find(db, schema, &tables);
+    let earlier = if guard.foreign_keys() { dangling()? } else { Default::default() };
+    let mut engine = Engine::new(db, schema, policy);
+    engine.run(changeset)?;
+    let (rows, mut conflicts) = (engine.rows, std::mem::take(&mut engine.conflicts));
+    drop(engine);
+    let torn = indexes.torn(&mut conflicts);
+    let mut rolled_back = policy == Policy::Abort && !conflicts.is_empty();
+    if !rolled_back {
+        virtual_tables::finish(db, schema, &translated.indexes)?;
+    }
+    let refused = indexes.repair(&torn, rolled_back)?;
+    rolled_back |= !refused.is_empty();
+    conflicts.extend(refused);
+    if guard.foreign_keys() && !rolled_back {
+        let broken = dangling()?.since(&earlier);
+        rolled_back = !broken.is_empty();
+        conflicts.extend(broken);
+    }
+    if !rolled_back {
+        atomic.commit()?;
+    }
+    Ok(Applied { rows, conflicts, rolled_back, renumbered: Vec::new() })
+}
+
+/// Returns the names of the tables that a changeset changes.
+pub fn changed_tables(changeset: &[u8]) -> Result<Vec<String>> {
+    let mut tables = Vec::new();
+    for item in Reader::new(changeset) {
+        if let Item::Table(header) = item? {
+            tables.push(Target::of(&header).table.to_owned());
+        }
+    }
+    Ok(tables)
+}

@@ -1,0 +1,243 @@
+//! Checks that every object of a schema still compiles. SQLite stores views, triggers and foreign
+//! keys without resolving their references, so errors otherwise appear only at the next use.
+//!
+//! ```text
+//! view          SELECT * FROM the view
+//! trigger       a statement that fires it, with the other triggers dropped
+//! table         DELETE and INSERT, with foreign keys enforced
+//! FTS index     SELECT its columns FROM its content table
+//! everything    ALTER TABLE, which resolves every name in the schema
+//! ```
+//!
+//! Only the ALTER TABLE is executed, and then rolled back. Each check runs twice, the second time
+//! without double-quoted string literals, because the quoted name of a dropped column would
+//! otherwise silently become a string.
+
+use std::collections::BTreeMap;
+
+use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::{Cause, error_in_object};
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, Result};
+
+use super::guard::Settings;
+use crate::planner::{content_query, in_main};
+
+/// The type and the lower-case name of a schema object.
+pub type ObjectKey = (String, String);
+
+/// The errors that SQLite reports when it compiles an object.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CompileError {
+    /// The object's name in its original case.
+    pub name: String,
+    pub plain: Option<String>,
+    /// The error when double-quoted string literals are disabled.
+    pub strict: Option<String>,
+}
+
+pub type CompileErrors = BTreeMap<ObjectKey, CompileError>;
+
+/// An object of `sqlite_schema`.
+struct Object {
+    kind: String,
+    name: String,
+    table: String,
+    sql: String,
+}
+
+/// Returns all objects in the connection's `main` schema that do not compile.
+pub fn compile_errors(db: &Connection) -> Result<CompileErrors> {
+    let mut compile_errors = CompileErrors::new();
+    for strict in [false, true] {
+        let quotes = if strict { vec![(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)] } else { Vec::new() };
+        let _settings = Settings::set(db, &quotes)?;
+        for (object, error) in broken(db)? {
+            let compile_error = compile_errors.entry((object.kind, object.name.to_ascii_lowercase())).or_default();
+            compile_error.name = object.name;
+            *(if strict { &mut compile_error.strict } else { &mut compile_error.plain }) = Some(error);
+        }
+    }
+    Ok(compile_errors)
+}
+
+fn broken(db: &Connection) -> Result<Vec<(Object, String)>> {
+    let (mut views, mut triggers, mut tables) = (Vec::new(), Vec::new(), Vec::new());
+    for object in objects(db)? {
+        match object.kind.as_str() {
+            "view" => views.push(object),
+            "trigger" => triggers.push(object),
+            "table" => tables.push(object),
+            _ => {}
+        }
+    }
+    let mut broken = Vec::new();
+    for view in views {
+        let error = compile(db, &format!("SELECT * FROM main.{}", quote_identifier(&view.name)));
+        broken.extend(error.map(|error| (view, error)));
+    }
+    for table in tables {
+        let error = if let Some(query) = content_query(&table.sql) {
+            compile(db, &query)
+        } else if has_parents(db, &table.name) {
+            let _settings = Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)])?;
+            statements(db, &table.name).find_map(|statement| compile(db, &statement))
+        } else {
+            None
+        };
+        broken.extend(error.map(|error| (table, error)));
+    }
+    broken.extend(broken_triggers(db, triggers)?);
+    let known =
+        |object: &Object| broken.iter().any(|(other, _)| other.kind == object.kind && other.name == object.name);
+    if let Some(found) = alter_error(db)?.filter(|(object, _)| !known(object)) {
+        broken.push(found);
+    }
+    Ok(broken)
+}
+
+/// Returns the first object that would make any ALTER TABLE fail. This finds references that the
+/// query planner discards, such as those in a condition that is always false.
+fn alter_error(db: &Connection) -> Result<Option<(Object, String)>> {
+    let objects = objects(db)?;
+    if !is_shadowed(db)? {
+        return first_alter_error(db, objects);
+    }
+    // ALTER TABLE would resolve a name to the TEMP table that shadows it, so check a copy instead.
+    let scratch = Scratch::new(objects.iter().map(|object| (object.kind.as_str(), object.sql.as_str())))?;
+    let found = first_alter_error(&scratch.0, objects)?;
+    Ok(found.filter(|(_, why)| !matches!(Cause::of(why), Some(Cause::MissingTable | Cause::MissingModule))))
+}
+
+fn is_shadowed(db: &Connection) -> Result<bool> {
+    let sql = "SELECT count(*) FROM temp.sqlite_master WHERE type IN ('table', 'view') \
+               AND lower(name) IN (SELECT lower(name) FROM main.sqlite_master)";
+    db.query_row(sql, (), |row| row.get::<_, u32>(0)).map(|count| count > 0)
+}
+
+fn first_alter_error(db: &Connection, objects: Vec<Object>) -> Result<Option<(Object, String)>> {
+    let _settings = Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, false)])?;
+    db.execute_batch("SAVEPOINT maniac_check; CREATE TABLE main.maniac_check_table(x)")?;
+    let error = db.execute_batch("ALTER TABLE main.maniac_check_table RENAME TO maniac_checked_table").err();
+    db.execute_batch("ROLLBACK TO maniac_check; RELEASE maniac_check")?;
+    let Some(message) = error.map(|error| error.to_string()) else { return Ok(None) };
+    // Errors in TEMP objects do not match here. They do not affect other connections.
+    let blamed =
+        |object: Object| error_in_object(&message, &object.kind, &object.name).map(|why| (object, why.to_owned()));
+    Ok(objects.into_iter().find_map(blamed))
+}
+
+fn objects(db: &Connection) -> Result<Vec<Object>> {
+    let sql = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL ORDER BY rowid";
+    let mut found = db.prepare(sql)?;
+    let object = |row: &rusqlite::Row<'_>| {
+        Ok(Object { kind: row.get(0)?, name: row.get(1)?, table: row.get(2)?, sql: row.get(3)? })
+    };
+    found.query_map((), object)?.collect()
+}
+
+/// Compiles a statement, and returns SQLite's error message if that fails.
+fn compile(db: &Connection, statement: &str) -> Option<String> {
+    db.prepare(statement).err().map(|error| error.to_string())
+}
+
+fn has_parents(db: &Connection, table: &str) -> bool {
+    let count = "SELECT count(*) FROM main.pragma_foreign_key_list(?1, 'main')";
+    db.query_row(count, [table], |row| row.get::<_, u32>(0)).is_ok_and(|count| count > 0)
+}
+
+/// Returns an INSERT, a DELETE and an UPDATE, which together fire all triggers of a table or view.
+fn statements(db: &Connection, table: &str) -> impl Iterator<Item = String> {
+    let columns = || {
+        let mut found = db.prepare("SELECT name FROM main.pragma_table_xinfo(?1, 'main') WHERE hidden = 0")?;
+        let names = found.query_map([table], |row| row.get::<_, String>(0))?;
+        names.collect::<Result<Vec<String>>>()
+    };
+    let columns = columns().unwrap_or_default();
+    let sets: Vec<String> = columns.iter().map(|column| format!("{0} = {0}", quote_identifier(column))).collect();
+    let table = quote_identifier(table);
+    let update = (!sets.is_empty()).then(|| format!("UPDATE main.{table} SET {}", sets.join(", ")));
+    [format!("INSERT INTO main.{table} DEFAULT VALUES"), format!("DELETE FROM main.{table}")].into_iter().chain(update)
+}
+
+/// Returns the first error in compiling the statements that fire a table's triggers.
+fn trigger_error(db: &Connection, table: &str) -> Option<String> {
+    let fails = |statement: String| compile(db, &statement);
+    // A view rejects every operation for which it has no trigger. That is not a trigger's fault.
+    statements(db, table).filter_map(fails).find(|error| Cause::of(error) != Some(Cause::ReadOnlyView))
+}
+
+fn broken_triggers(db: &Connection, triggers: Vec<Object>) -> Result<Vec<(Object, String)>> {
+    let _settings = Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, true)])?;
+    let mut tables: Vec<&str> = triggers.iter().map(|trigger| trigger.table.as_str()).collect();
+    tables.sort_unstable();
+    tables.dedup();
+    if !tables.iter().any(|table| trigger_error(db, table).is_some()) {
+        return Ok(Vec::new());
+    }
+    // The error does not name the trigger, so test the triggers one at a time.
+    db.execute_batch("SAVEPOINT maniac_check")?;
+    let alone = one_by_one(db, triggers);
+    db.execute_batch("ROLLBACK TO maniac_check; RELEASE maniac_check")?;
+    alone
+}
+
+fn one_by_one(db: &Connection, triggers: Vec<Object>) -> Result<Vec<(Object, String)>> {
+    let drop = |trigger: &Object| db.execute_batch(&format!("DROP TRIGGER main.{}", quote_identifier(&trigger.name)));
+    triggers.iter().try_for_each(drop)?;
+    let mut broken = Vec::new();
+    for trigger in triggers {
+        let error = match db.execute_batch(&in_main(&trigger.sql)) {
+            Err(error) => Some(error.to_string()),
+            Ok(()) => {
+                let error = trigger_error(db, &trigger.table);
+                drop(&trigger)?;
+                error
+            }
+        };
+        broken.extend(error.map(|error| (trigger, error)));
+    }
+    Ok(broken)
+}
+
+/// An empty in-memory copy of a schema, for trial compilation. Objects that cannot be created are
+/// omitted.
+pub struct Scratch(Connection);
+
+impl Scratch {
+    /// Creates the copy from pairs of object type and SQL, in the order of `sqlite_schema`.
+    pub fn new<'t>(texts: impl Iterator<Item = (&'t str, &'t str)> + Clone) -> Result<Scratch> {
+        let db = Connection::open_in_memory()?;
+        for kind in ["table", "view", "trigger"] {
+            for (_, sql) in texts.clone().filter(|(of, _)| *of == kind) {
+                // An application's own functions and modules may be missing here.
+                let _ = db.execute_batch(sql);
+            }
+        }
+        Ok(Scratch(db))
+    }
+
+    pub fn compile_errors(&self) -> Result<CompileErrors> {
+        compile_errors(&self.0)
+    }
+
+    /// Returns true if the index can be created with double-quoted string literals disabled.
+    pub fn accepts_index(&self, sql: &str) -> Result<bool> {
+        let _settings = Settings::set(&self.0, &[(DbConfig::SQLITE_DBCONFIG_DQS_DDL, false)])?;
+        Ok(self.0.execute_batch(sql).is_ok())
+    }
+}
+
+/// Creates an index. Fails if a double-quoted name in it is not a column, unless it was already a
+/// string literal in the schema `origin`.
+pub fn create_index(db: &Connection, sql: &str, origin: &Scratch) -> Result<Result<()>> {
+    let create = || db.execute_batch(&in_main(sql));
+    let strict = {
+        let _settings = Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_DQS_DDL, false)])?;
+        create()
+    };
+    match strict {
+        Err(_) if !origin.accepts_index(sql)? => Ok(create()),
+        created => Ok(created),
+    }
+}

@@ -1,0 +1,101 @@
+//! Checks foreign keys after all changes are applied, because the changes come in arbitrary order.
+
+use std::collections::BTreeMap;
+
+use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::{Cause, ForeignKey, is_refusal};
+use rusqlite::Connection;
+
+use crate::conflict::{Conflict, Kind};
+use crate::error::Result;
+
+/// A row without a parent row: its table, its rowid, and the parent table.
+type Violation = (String, Option<i64>, String);
+
+/// Violations with their counts, because rows of a WITHOUT ROWID table are indistinguishable here.
+#[derive(Default)]
+pub struct Violations(BTreeMap<Violation, usize>);
+
+impl Violations {
+    /// Finds the violations in the `touched` tables and in the tables that refer to them.
+    pub fn find(db: &Connection, schema: &str, touched: &[String]) -> Result<Violations> {
+        let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
+        check(db, schema, is_touched).map(Violations)
+    }
+
+    /// Returns the number of violations in all tables of the main database.
+    pub fn count(db: &Connection) -> Result<usize> {
+        Ok(check(db, "main", |_| true)?.values().sum())
+    }
+
+    /// Applies table renames, given as pairs of old and new name.
+    pub fn renamed(self, names: &[(String, String)]) -> Violations {
+        let name = |name: String| {
+            let renamed = names.iter().find(|(old, _)| old.eq_ignore_ascii_case(&name));
+            renamed.map_or(name, |(_, new)| new.clone())
+        };
+        let violations = self.0.into_iter();
+        Violations(violations.map(|((table, rowid, parent), n)| ((name(table), rowid, name(parent)), n)).collect())
+    }
+
+    /// Returns the violations that are not in `earlier`, as conflicts.
+    pub fn since(self, earlier: &Violations) -> Vec<Conflict> {
+        let is_new = |(violation, count): &(Violation, usize)| earlier.0.get(violation).is_none_or(|old| old < count);
+        self.0.into_iter().filter(is_new).map(|(violation, _)| conflict(violation)).collect()
+    }
+}
+
+fn check(db: &Connection, schema: &str, is_touched: impl Fn(&str) -> bool) -> Result<BTreeMap<Violation, usize>> {
+    let (keys, mut found) = (ForeignKey::all(db, schema)?, BTreeMap::new());
+    let tables = keys.chunk_by(|one, next| one.child == next.child);
+    for keys in tables.filter(|keys| keys.iter().any(|key| is_touched(&key.child) || is_touched(&key.parent))) {
+        let pragma =
+            format!("PRAGMA {}.foreign_key_check({})", quote_identifier(schema), quote_identifier(&keys[0].child));
+        let mut count = |violation| *found.entry(violation).or_default() += 1;
+        match db.prepare(&pragma) {
+            // SQLite checks none of a table's keys if one refers to columns that are not unique.
+            Err(error) if Cause::of(&error) == Some(Cause::ForeignKeyMismatch) => {
+                for key in keys {
+                    orphans(db, schema, key)?.into_iter().for_each(&mut count);
+                }
+            }
+            check => check?.query_map((), |row| row.try_into())?.try_for_each(|row| row.map(&mut count))?,
+        }
+    }
+    Ok(found)
+}
+
+/// Checks one key with a join. Logs a warning if the parent lacks the referenced columns.
+fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<Vec<Violation>> {
+    let [child, parent] =
+        [&key.child, &key.parent].map(|table| format!("{}.{}", quote_identifier(schema), quote_identifier(table)));
+    let rowid = db.prepare(&format!("SELECT _rowid_ FROM {child}")).map_or("NULL", |_| "CAST(c._rowid_ AS INTEGER)");
+    let (mut refers, mut matches) = (Vec::new(), Vec::new());
+    for (from, to) in &key.columns {
+        let [from, to] = [from, to.as_deref().unwrap_or_default()].map(quote_identifier);
+        refers.push(format!("c.{from} NOT NULL"));
+        // As in SQLite's own check, only the parent's affinity and collation apply.
+        matches.push(format!("p.{to} = +c.{from}"));
+    }
+    let (refers, matches) = (refers.join(" AND "), matches.join(" AND "));
+    let select = format!("SELECT ?1, {rowid}, ?2 FROM {child} c");
+    let mut query = match db
+        .prepare(&format!("{select} LEFT JOIN {parent} p ON {matches} WHERE {refers} AND ({matches}) IS NULL"))
+    {
+        Err(error) if Cause::of(&error) == Some(Cause::MissingTable) => {
+            db.prepare(&format!("{select} WHERE {refers}"))?
+        }
+        Err(error) if is_refusal(&error) => {
+            tracing::warn!(table = key.child, parent = key.parent, %error, "cannot check an invalid foreign key");
+            return Ok(Vec::new());
+        }
+        query => query?,
+    };
+    query.query_map([&key.child, &key.parent], |row| row.try_into())?.collect()
+}
+
+fn conflict((table, rowid, parent): Violation) -> Conflict {
+    let key = serde_json::json!({"_rowid_": rowid}).to_string();
+    let current = Some(format!("refers to no row of {parent}"));
+    Conflict { current, ..Conflict::new(Kind::ForeignKey, &table, key, None) }
+}

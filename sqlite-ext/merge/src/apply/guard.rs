@@ -1,0 +1,101 @@
+//! Overrides connection settings while changes are applied, and restores them afterwards.
+
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+
+use crate::error::Result;
+
+/// The settings that give the same changes the same effect on every connection:
+///
+/// - Triggers and foreign key actions are off, because the changes already include their effects.
+/// - Views can be read, and shadow tables written.
+/// - DDL is interpreted as it is when SQLite loads a schema from a file.
+const CONFIGURATION: [(DbConfig, bool); 6] = [
+    (DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false),
+    (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false),
+    (DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true),
+    (DbConfig::SQLITE_DBCONFIG_DEFENSIVE, false),
+    (DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, true),
+    (DbConfig::SQLITE_DBCONFIG_DQS_DDL, true),
+];
+
+/// Pragmas that are turned off for the same reason: writes return no rows, constraints are checked,
+/// and SQLite's own tables stay protected.
+const FLAGS: [&str; 4] = ["count_changes", "ignore_check_constraints", "reverse_unordered_selects", "writable_schema"];
+
+/// Changes connection settings, and restores them when dropped.
+pub struct Settings<'c> {
+    db: &'c Connection,
+    earlier: Vec<(DbConfig, bool)>,
+}
+
+impl<'c> Settings<'c> {
+    pub fn set(db: &'c Connection, settings: &[(DbConfig, bool)]) -> rusqlite::Result<Settings<'c>> {
+        let mut set = Settings { db, earlier: Vec::new() };
+        for &(config, value) in settings {
+            set.earlier.push((config, db.db_config(config)?));
+            db.set_db_config(config, value)?;
+        }
+        Ok(set)
+    }
+}
+
+impl Drop for Settings<'_> {
+    fn drop(&mut self) {
+        for (config, value) in self.earlier.drain(..).rev() {
+            // This fails only for an unknown option, and these were set successfully before.
+            let restored = self.db.set_db_config(config, value);
+            debug_assert!(restored.is_ok(), "{restored:?}");
+        }
+    }
+}
+
+/// Applies `CONFIGURATION` and `FLAGS` until it is dropped.
+pub struct SettingsGuard<'c> {
+    db: &'c Connection,
+    settings: Settings<'c>,
+    flags: Vec<&'static str>,
+    last_insert_rowid: i64,
+}
+
+impl<'c> SettingsGuard<'c> {
+    pub fn new(db: &'c Connection) -> Result<SettingsGuard<'c>> {
+        let last_insert_rowid = db.last_insert_rowid();
+        let settings = Settings::set(db, &CONFIGURATION)?;
+        let mut guard = SettingsGuard { db, settings, flags: Vec::new(), last_insert_rowid };
+        for flag in FLAGS {
+            // A host that was built without this pragma returns no row.
+            let on = db.query_row(&format!("PRAGMA {flag}"), (), |row| row.get::<_, bool>(0)).unwrap_or(false);
+            if on {
+                guard.flags.push(flag);
+                db.execute_batch(&format!("PRAGMA {flag} = OFF"))?;
+            }
+        }
+        Ok(guard)
+    }
+
+    /// Returns true if the connection enforced foreign keys before the guard was created.
+    pub fn foreign_keys(&self) -> bool {
+        self.settings.earlier.iter().any(|setting| matches!(setting, (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)))
+    }
+}
+
+impl Drop for SettingsGuard<'_> {
+    fn drop(&mut self) {
+        for flag in self.flags.drain(..) {
+            // This must also work after an interrupt. The parser itself sets these flags, and it
+            // checks for interrupts only at white space.
+            if let Err(error) = self.db.execute_batch(&format!("PRAGMA[{flag}]=ON;")) {
+                tracing::warn!(flag, code = ?error.sqlite_error_code(), "cannot restore a pragma");
+            }
+        }
+        set_last_insert_rowid(self.db, self.last_insert_rowid);
+    }
+}
+
+/// Restores `last_insert_rowid()`, which must report the application's own last insert.
+#[allow(unsafe_code)]
+fn set_last_insert_rowid(db: &Connection, rowid: i64) {
+    // SAFETY: the connection is open, and the call has no other condition.
+    unsafe { rusqlite::ffi::sqlite3_set_last_insert_rowid(db.handle(), rowid) }
+}

@@ -1,0 +1,15 @@
+//! Applies changesets and merge plans, by running SQL on the caller's connection.
+
+pub mod changeset;
+mod compile_check;
+pub mod constraints;
+pub mod engine;
+pub mod foreign_keys;
+pub mod guard;
+pub mod key_collisions;
+mod objects;
+pub mod plan;
+pub mod savepoint;
+mod settings;
+mod table;
+pub mod virtual_tables;

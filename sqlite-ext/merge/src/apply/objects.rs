@@ -1,0 +1,214 @@
+//! Creates the missing indexes, views and triggers of a merged schema, and then checks all objects.
+//!
+//! An object that compiled on its own branch but not after the merge is a conflict. If the policy
+//! prefers one side, that side's definition is tried, then the other's, and the check is repeated.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::{Cause, is_refusal};
+use rusqlite::Connection;
+
+use super::compile_check::{CompileError, CompileErrors, ObjectKey, Scratch, compile_errors, create_index};
+use crate::conflict::Policy;
+use crate::error::Result;
+use crate::planner::{MergePlan, SchemaConflict, SchemaObject, in_main};
+
+/// Returns a conflict that no policy resolves.
+pub fn broken(kind: &str, name: &str, reason: String) -> SchemaConflict {
+    SchemaConflict {
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        reason,
+        base: None,
+        ours: None,
+        theirs: None,
+        is_resolvable: false,
+        resolved: false,
+    }
+}
+
+pub struct Objects<'m> {
+    db: &'m Connection,
+    plan: &'m MergePlan,
+    policy: Policy,
+    /// The objects that did not compile even before the merge.
+    before: CompileErrors,
+    wanted: BTreeMap<ObjectKey, &'m SchemaObject>,
+    /// The definitions that were tried and do not compile.
+    failed: BTreeSet<(ObjectKey, String)>,
+    ours: OnceCell<Scratch>,
+    theirs: OnceCell<Scratch>,
+}
+
+fn key(object: &SchemaObject) -> ObjectKey {
+    (object.kind.clone(), object.name.to_ascii_lowercase())
+}
+
+fn find<'m>(objects: &'m [SchemaObject], sought: &ObjectKey) -> Option<&'m SchemaObject> {
+    objects.iter().find(|object| object.kind == sought.0 && object.name.eq_ignore_ascii_case(&sought.1))
+}
+
+fn scratch<'s>(cell: &'s OnceCell<Scratch>, objects: &[SchemaObject]) -> Result<&'s Scratch> {
+    if cell.get().is_none() {
+        let made = Scratch::new(objects.iter().map(|object| (object.kind.as_str(), object.sql.as_str())))?;
+        let _ = cell.set(made);
+    }
+    Ok(cell.get().expect("set above"))
+}
+
+impl<'m> Objects<'m> {
+    /// Records the state of the schema. Must be called before the plan is executed.
+    pub fn new(db: &'m Connection, plan: &'m MergePlan, policy: Policy) -> Result<Objects<'m>> {
+        let before = if plan.changes_schema() { compile_errors(db)? } else { CompileErrors::new() };
+        let wanted = plan.objects.iter().map(|object| (key(object), object)).collect();
+        Ok(Objects {
+            db,
+            plan,
+            policy,
+            before,
+            wanted,
+            failed: BTreeSet::new(),
+            ours: OnceCell::new(),
+            theirs: OnceCell::new(),
+        })
+    }
+
+    /// Creates and checks the objects once the tables are merged. Returns both resolved and
+    /// unresolved conflicts.
+    pub fn finish(mut self) -> Result<Vec<SchemaConflict>> {
+        let mut resolved = Vec::new();
+        if !self.plan.changes_schema() {
+            return Ok(resolved);
+        }
+        loop {
+            let problems = self.problems()?;
+            let mut changed = false;
+            for (object, (name, why)) in &problems {
+                if self.fall_back(object)? {
+                    let conflict = broken(&object.0, name, why.clone());
+                    resolved.push(SchemaConflict { is_resolvable: true, resolved: true, ..self.with_texts(conflict) });
+                    changed = true;
+                }
+            }
+            if !changed {
+                let left = problems.into_iter().map(|((kind, _), (name, why))| broken(&kind, &name, why));
+                resolved.extend(left.map(|conflict| self.with_texts(conflict)));
+                return Ok(resolved);
+            }
+        }
+    }
+
+    fn with_texts(&self, conflict: SchemaConflict) -> SchemaConflict {
+        let sought = (conflict.kind.clone(), conflict.name.to_ascii_lowercase());
+        let text = |objects: &[SchemaObject]| find(objects, &sought).map(|object| object.sql.clone());
+        SchemaConflict { ours: text(&self.plan.ours), theirs: text(&self.plan.theirs), ..conflict }
+    }
+
+    /// Creates the missing objects, and returns the name and error of each broken one.
+    fn problems(&self) -> Result<BTreeMap<ObjectKey, (String, String)>> {
+        let mut problems = BTreeMap::new();
+        for kind in ["index", "view", "trigger"] {
+            for (object, wanted) in self.wanted.iter().filter(|(object, _)| object.0 == kind) {
+                if self.exists(wanted)? {
+                    continue;
+                }
+                if let Err(error) = self.create(object, wanted)? {
+                    if !is_refusal(&error) {
+                        return Err(error.into());
+                    }
+                    problems.insert(object.clone(), (wanted.name.clone(), error.to_string()));
+                }
+            }
+        }
+        for (object, compile_error) in compile_errors(self.db)? {
+            if let Some(why) = self.new_error(&object, &compile_error)? {
+                problems.entry(object).or_insert((compile_error.name, why));
+            }
+        }
+        Ok(problems)
+    }
+
+    fn exists(&self, object: &SchemaObject) -> Result<bool> {
+        let sought = "SELECT count(*) FROM main.sqlite_master WHERE type = ?1 AND name = ?2 COLLATE NOCASE";
+        let count: u32 = self.db.query_row(sought, [&object.kind, &object.name], |row| row.get(0))?;
+        Ok(count > 0)
+    }
+
+    fn create(&self, sought: &ObjectKey, object: &SchemaObject) -> Result<rusqlite::Result<()>> {
+        if object.kind != "index" {
+            return Ok(self.db.execute_batch(&in_main(&object.sql)));
+        }
+        let origin = if self.is_ours(sought, &object.sql) { self.ours()? } else { self.theirs()? };
+        Ok(create_index(self.db, &object.sql, origin)?)
+    }
+
+    fn is_ours(&self, sought: &ObjectKey, sql: &str) -> bool {
+        find(&self.plan.ours, sought).is_some_and(|object| object.sql == sql)
+    }
+
+    fn ours(&self) -> Result<&Scratch> {
+        scratch(&self.ours, &self.plan.ours)
+    }
+
+    fn theirs(&self) -> Result<&Scratch> {
+        scratch(&self.theirs, &self.plan.theirs)
+    }
+
+    /// Returns the object's compile error if the merge caused it.
+    fn new_error(&self, object: &ObjectKey, compile_error: &CompileError) -> Result<Option<String>> {
+        let before = self.before.get(object).cloned().unwrap_or_default();
+        if let Some(plain) = compile_error.plain.as_ref().filter(|plain| before.plain.as_ref() != Some(*plain)) {
+            // Functions, collations and modules are registered per connection, so another one may
+            // have them.
+            if matches!(Cause::of(plain), Some(Cause::MissingFunction | Cause::MissingModule)) {
+                return Ok(None);
+            }
+            // SQLite allows a foreign key to refer to a table that does not exist yet.
+            let tolerated = object.0 == "table"
+                && self
+                    .theirs()?
+                    .compile_errors()?
+                    .get(object)
+                    .is_some_and(|compile_error| compile_error.plain.as_ref() == Some(plain));
+            return Ok((!tolerated).then(|| plain.clone()));
+        }
+        let Some(strict) =
+            compile_error.strict.as_ref().filter(|_| compile_error.plain.is_none() && before.strict.is_none())
+        else {
+            return Ok(None);
+        };
+        // Either the double-quoted name was always a string literal, or the merge removed its
+        // column.
+        let ours = self.wanted.get(object).is_none_or(|wanted| self.is_ours(object, &wanted.sql));
+        let always = !ours
+            && self.theirs()?.compile_errors()?.get(object).is_some_and(|compile_error| compile_error.strict.is_some());
+        Ok((!always).then(|| strict.clone()))
+    }
+
+    /// Switches to the next untried definition of an object: the preferred side's, then the
+    /// other's. Returns false if none is left.
+    fn fall_back(&mut self, object: &ObjectKey) -> Result<bool> {
+        let (ours, theirs) = (find(&self.plan.ours, object), find(&self.plan.theirs, object));
+        let (preferred, other) = match self.policy {
+            Policy::Abort => return Ok(false),
+            Policy::Ours => (ours, theirs),
+            Policy::Theirs => (theirs, ours),
+        };
+        let Some(failed) = self.wanted.get(object).copied() else { return Ok(false) };
+        self.failed.insert((object.clone(), failed.sql.clone()));
+        let untried = |side: &Option<&SchemaObject>| {
+            side.is_none_or(|side| !self.failed.contains(&(object.clone(), side.sql.clone())))
+        };
+        let mut sides = [Some(preferred), other.map(Some)].into_iter().flatten();
+        let Some(instead) = sides.find(untried) else { return Ok(false) };
+        let drop = format!("DROP {} IF EXISTS main.{}", object.0, quote_identifier(&failed.name));
+        self.db.execute_batch(&drop)?;
+        match instead {
+            Some(instead) => self.wanted.insert(object.clone(), instead),
+            None => self.wanted.remove(object),
+        };
+        Ok(true)
+    }
+}

@@ -1,0 +1,153 @@
+//! Executes a merge plan in the open transaction of a connection, which need not have a store.
+
+use maniac_changeset::Group;
+use maniac_sqlite_host::{is_constraint, is_refusal};
+use rusqlite::Connection;
+
+use super::changeset::changed_tables;
+use super::engine::Engine;
+use super::foreign_keys::Violations;
+use super::guard::SettingsGuard;
+use super::objects::{Objects, broken};
+use super::{settings, virtual_tables};
+use crate::conflict::{Conflict, Kind, Policy, Resolution, object_key};
+use crate::error::Result;
+use crate::outcome::Applied;
+use crate::planner::{MergePlan, RowConflict, SchemaConflict, Statement};
+
+/// Executes the plan. If the new definition of a table rejects our rows, stops and returns that
+/// table, so that the caller can roll back and plan again.
+///
+/// `tolerated` returns how many rows may violate foreign keys that the connection does not enforce.
+pub fn execute_plan(
+    db: &Connection,
+    plan: &MergePlan,
+    policy: Policy,
+    guard: &SettingsGuard<'_>,
+    tolerated: &dyn Fn() -> Result<usize>,
+    applied: &mut Applied,
+) -> Result<Option<String>> {
+    let changes = combined(&plan.changes, &plan.conflicting, policy == Policy::Theirs)?;
+    let replayed = combined(&plan.replayed, &plan.conflicting_replayed, policy == Policy::Ours)?;
+    let mut tables: Vec<String> = plan.statements.iter().map(|statement| statement.name.clone()).collect();
+    for changeset in [&changes, &plan.appended] {
+        tables.extend(changed_tables(changeset)?);
+    }
+    // Resolving a conflict can remove a row that others refer to, also where keys are not enforced.
+    let checks_keys = guard.foreign_keys() || policy != Policy::Abort;
+    let earlier = if checks_keys { Violations::find(db, "main", &tables)? } else { Violations::default() };
+    let mut engine = Engine::new(db, "main", Policy::Abort);
+    engine.run(&plan.renumbering)?;
+    if !engine.conflicts.is_empty() {
+        applied.rolled_back = true;
+        let reason = Some("a row cannot take a new id; add 'keep ids' to on_conflict".to_owned());
+        applied
+            .conflicts
+            .extend(engine.conflicts.drain(..).map(|conflict| Conflict { reason: reason.clone(), ..conflict }));
+        return Ok(None);
+    }
+    drop(engine);
+    let objects = Objects::new(db, plan, policy)?;
+    for Statement { sql, kind, name, fills, otherwise } in &plan.statements {
+        let mut done = db.execute_batch(sql);
+        if done.as_ref().is_err_and(is_refusal) && !otherwise.is_empty() {
+            done = otherwise.iter().try_for_each(|sql| db.execute_batch(sql));
+        }
+        match done {
+            Err(error) if *fills && is_constraint(&error) => return Ok(Some(name.clone())),
+            Err(error) if is_refusal(&error) => {
+                let conflict = broken(kind, name, error.to_string());
+                applied.rolled_back = true;
+                applied.conflicts.push(schema_conflict(&conflict, Resolution::Aborted));
+                return Ok(None);
+            }
+            done => done?,
+        }
+    }
+    let passes = [(&changes, &plan.appended, policy), (&replayed, &plan.appended_replayed, reversed(policy))];
+    for (changes, appended, policy) in passes {
+        let mut engine = Engine::new(db, "main", policy);
+        engine.reshaped = plan.reshaped.clone();
+        engine.our_unique_indexes = &plan.our_unique_indexes;
+        engine.run(changes)?;
+        engine.append(appended)?;
+        applied.rows += engine.rows;
+        applied.conflicts.append(&mut engine.conflicts);
+        applied.rolled_back |= policy == Policy::Abort && !applied.conflicts.is_empty();
+    }
+    let mut engine = Engine::new(db, "main", Policy::Abort);
+    engine.by_hidden_rowid = true;
+    engine.run(&plan.by_hidden_rowid)?;
+    applied.rows += engine.rows;
+    applied.rolled_back |= !engine.conflicts.is_empty();
+    applied.conflicts.append(&mut engine.conflicts);
+    drop(engine);
+    // A constraint of the losing side must not remove rows of the preferred side.
+    let harms_winner =
+        |conflict: &Conflict| conflict.kind == Kind::Constraint && plan.redefined_by_loser.contains(&conflict.table);
+    applied.rolled_back |= applied.conflicts.iter().any(harms_winner);
+    if applied.rolled_back {
+        return Ok(None);
+    }
+    for conflict in objects.finish()? {
+        let resolution = if conflict.resolved { policy.resolution() } else { Resolution::Aborted };
+        applied.rolled_back |= !conflict.resolved;
+        applied.conflicts.push(schema_conflict(&conflict, resolution));
+    }
+    if applied.rolled_back {
+        return Ok(None);
+    }
+    virtual_tables::finish(db, "main", &plan.indexes)?;
+    settings::finish(db, plan, policy)?;
+    let has_lost_rows = applied.conflicts.iter().any(|conflict| matches!(conflict.kind, Kind::Both | Kind::Constraint));
+    if guard.foreign_keys() || checks_keys && has_lost_rows {
+        let broken = Violations::find(db, "main", &tables)?.since(&earlier.renamed(&plan.renamed));
+        applied.rolled_back = !broken.is_empty() && (guard.foreign_keys() || Violations::count(db)? > tolerated()?);
+        if applied.rolled_back {
+            applied.conflicts.extend(broken);
+        }
+    }
+    Ok(None)
+}
+
+/// Returns a side's changes, with its conflicting ones if it wins. They are applied together,
+/// because a conflicting row may have to be deleted before another is inserted.
+fn combined(changes: &[u8], conflicting: &[u8], wins: bool) -> Result<Vec<u8>> {
+    let mut group = Group::new();
+    group.add(changes)?;
+    group.add(if wins { conflicting } else { &[] })?;
+    Ok(group.finish())
+}
+
+/// Returns the equivalent policy for replaying our own changes.
+fn reversed(policy: Policy) -> Policy {
+    match policy {
+        Policy::Abort => Policy::Abort,
+        Policy::Theirs => Policy::Ours,
+        Policy::Ours => Policy::Theirs,
+    }
+}
+
+/// Returns the conflicts that are known before the plan is executed.
+pub fn conflicts(plan: &MergePlan, policy: Policy) -> Vec<Conflict> {
+    let unresolved = plan.schema_conflicts.iter().any(|conflict| !conflict.resolved);
+    let resolution = if unresolved { Resolution::Aborted } else { policy.resolution() };
+    let objects = plan.schema_conflicts.iter().map(|conflict| schema_conflict(conflict, resolution));
+    let row = |RowConflict { theirs, ours }| Conflict::of_change(Kind::Both, theirs, ours, resolution);
+    objects.chain(plan.conflicts.iter().cloned().map(row)).collect()
+}
+
+fn schema_conflict(conflict: &SchemaConflict, resolution: Resolution) -> Conflict {
+    let SchemaConflict { kind, name, reason, base, ours, theirs, is_resolvable, .. } = conflict.clone();
+    Conflict {
+        table: "sqlite_schema".into(),
+        op: None,
+        kind: if is_resolvable { Kind::Schema } else { Kind::Broken },
+        key: object_key(&kind, &name),
+        old: base,
+        new: theirs,
+        current: ours,
+        resolution,
+        reason: Some(format!("{kind} \"{name}\": {reason}")),
+    }
+}

@@ -1,0 +1,283 @@
+//! Builds and runs the statements that apply changes to one table.
+
+use std::collections::HashMap;
+
+use maniac_base::Value;
+use maniac_changeset::{Record, TableHeader, Target, push_value};
+use maniac_history::JsonObject;
+use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::{base_value, sql_value};
+use rusqlite::{Connection, Statement};
+
+use crate::error::{MergeError, Result};
+
+/// A cache of prepared statements, keyed by their SQL.
+pub struct Statements<'c> {
+    pub db: &'c Connection,
+    known: HashMap<String, Statement<'c>>,
+}
+
+impl<'c> Statements<'c> {
+    pub fn new(db: &'c Connection) -> Statements<'c> {
+        Statements { db, known: HashMap::new() }
+    }
+
+    fn bound<'s, 'v>(
+        &'s mut self,
+        sql: &str,
+        values: impl IntoIterator<Item = Value<'v>>,
+    ) -> rusqlite::Result<&'s mut Statement<'c>> {
+        if !self.known.contains_key(sql) {
+            self.known.insert(sql.to_owned(), self.db.prepare(sql)?);
+        }
+        let statement = self.known.get_mut(sql).expect("inserted above");
+        for (n, value) in values.into_iter().enumerate() {
+            statement.raw_bind_parameter(n + 1, sql_value(&value))?;
+        }
+        Ok(statement)
+    }
+
+    /// Runs a statement and returns the number of changed rows.
+    pub fn run<'v>(&mut self, sql: &str, values: impl IntoIterator<Item = Value<'v>>) -> rusqlite::Result<usize> {
+        self.bound(sql, values)?.raw_execute()
+    }
+
+    /// Returns the first row of a query, encoded as a changeset record.
+    fn record<'v>(
+        &mut self,
+        sql: &str,
+        values: impl IntoIterator<Item = Value<'v>>,
+    ) -> rusqlite::Result<Option<Vec<u8>>> {
+        let statement = self.bound(sql, values)?;
+        let columns = statement.column_count();
+        let mut rows = statement.raw_query();
+        let Some(row) = rows.next()? else { return Ok(None) };
+        let mut record = Vec::new();
+        for n in 0..columns {
+            push_value(&mut record, &base_value(row.get_ref(n)?));
+        }
+        Ok(Some(record))
+    }
+}
+
+/// Returns the defined values of a record, with their column indexes.
+pub fn defined<'c>(record: Record<'c>) -> impl Iterator<Item = (usize, Value<'c>)> {
+    record.values().enumerate().filter_map(|(n, value)| Some((n, value?)))
+}
+
+fn is_virtual(db: &Connection, schema: &str, table: &str) -> Result<bool> {
+    let sql =
+        "SELECT count(*) FROM {}.sqlite_master WHERE type = 'table' AND name = ?1 COLLATE NOCASE AND rootpage = 0";
+    let found = db.query_row(&sql.replace("{}", &quote_identifier(schema)), [table], |row| row.get::<_, u32>(0));
+    Ok(found.map(|count| count > 0)?)
+}
+
+/// Returns the primary key's collations by column name. They may differ from those of the columns.
+fn key_collations(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<HashMap<String, String>> {
+    let mut parts = db.prepare(
+        "SELECT x.name, x.coll FROM main.pragma_index_list(?1, ?2) i, main.pragma_index_xinfo(i.name, ?2) x \
+         WHERE i.origin = 'pk' AND x.key",
+    )?;
+    parts.query_map((table, schema), |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
+}
+
+/// Returns the conflict clause. `OR ABORT` is explicit, because a table's own `ON CONFLICT` clause
+/// could hide a conflict or end the transaction.
+fn resolution(or_replace: bool) -> &'static str {
+    if or_replace { "OR REPLACE" } else { "OR ABORT" }
+}
+
+/// A temporarily removed row, as two records: the changeset's columns, and the remaining ones.
+#[derive(Clone)]
+pub struct RemovedRow {
+    pub known: Vec<u8>,
+    rest: Vec<u8>,
+}
+
+pub struct TargetTable {
+    pub name: String,
+    /// The quoted, schema-qualified name.
+    quoted: String,
+    /// The changeset's columns, quoted for SQL. `names` has them unquoted.
+    columns: Vec<String>,
+    names: Vec<String>,
+    /// The index and `COLLATE` clause of each key column.
+    key: Vec<(usize, String)>,
+    /// The quoted columns that the changeset lacks, including the rowid.
+    rest: Vec<String>,
+    /// The declared key's columns, if the changes are for rows with NULL in that key.
+    pub null_key: Option<Vec<usize>>,
+}
+
+impl TargetTable {
+    pub fn find(db: &Connection, schema: &str, header: &TableHeader<'_>) -> Result<TargetTable> {
+        let target = Target::of(header);
+        let refuse = |reason| Err(MergeError::TableMismatch { table: target.table.to_owned(), reason });
+        if target.table.to_ascii_lowercase().starts_with("sqlite_") {
+            return refuse("changes to SQLite's internal tables cannot be applied");
+        }
+        let mut found =
+            db.prepare("SELECT name, pk FROM main.pragma_table_xinfo(?1, ?2) WHERE hidden = 0 ORDER BY cid")?;
+        let rows = found.query_map((target.table, schema), |row| Ok((row.get::<_, String>(0)?, row.get::<_, u8>(1)?)));
+        let mut columns: Vec<(String, u8)> = rows.and_then(Iterator::collect)?;
+        if columns.is_empty() {
+            return refuse("there is no such table here");
+        }
+        let free = |name: &&str| !columns.iter().any(|(column, _)| column.eq_ignore_ascii_case(name));
+        let rowid = ["_rowid_", "rowid", "oid"].into_iter().find(free).map(str::to_owned);
+        let quoted = format!("{}.{}", quote_identifier(schema), quote_identifier(target.table));
+        let has_rowid = |name: &String| db.prepare(&format!("SELECT {name} FROM {quoted}")).is_ok();
+        let rowid = rowid.filter(has_rowid);
+        let declared: Vec<usize> = (0..columns.len()).filter(|&n| columns[n].1 != 0).collect();
+        let null_key = target.null_key.then(|| declared.iter().map(|n| n + 1).collect());
+        if declared.is_empty() && header.columns() == columns.len() && is_virtual(db, schema, target.table)? {
+            // The first column of an R-Tree is its key, although it is not declared as one.
+            columns[0].1 = 1;
+        } else if declared.is_empty() || target.null_key {
+            let Some(rowid) = &rowid else {
+                return refuse("its rowid is inaccessible, because columns hide all of its names");
+            };
+            columns.iter_mut().for_each(|(_, position)| *position = 0);
+            columns.insert(0, (rowid.clone(), 1));
+        }
+        // Columns that the changeset lacks take their defaults.
+        let same_key = header.columns() <= columns.len()
+            && columns.iter().enumerate().all(|(n, (_, position))| header.key.get(n).unwrap_or(&0) == position);
+        if !same_key {
+            return refuse("its columns or its key do not match the changeset");
+        }
+        let rowid = rowid.filter(|rowid| columns[0].0 != *rowid);
+        let further = columns.split_off(header.columns());
+        let collations = key_collations(db, schema, target.table)?;
+        let collate =
+            |name: &String| collations.get(name).map(|collation| format!(" COLLATE {}", quote_identifier(collation)));
+        let key = columns.iter().enumerate().filter(|(_, (_, position))| *position != 0);
+        Ok(TargetTable {
+            name: target.table.to_owned(),
+            quoted,
+            key: key.map(|(n, (name, _))| (n, collate(name).unwrap_or_default())).collect(),
+            columns: columns.iter().map(|(name, _)| quote_identifier(name)).collect(),
+            names: columns.into_iter().map(|(name, _)| name).collect(),
+            rest: further.iter().map(|(name, _)| quote_identifier(name)).chain(rowid).collect(),
+            null_key,
+        })
+    }
+
+    pub fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    /// Returns a ` WHERE` clause on the key, with parameters numbered from `first`.
+    fn by_key(&self, first: usize) -> String {
+        let parts = self.key.iter().zip(first..);
+        let parts = parts.map(|((column, collate), n)| format!("{} = ?{n}{collate}", self.columns[*column]));
+        format!(" WHERE {}", parts.collect::<Vec<_>>().join(" AND "))
+    }
+
+    fn key_values<'c>(&self, record: Record<'c>) -> impl Iterator<Item = Value<'c>> {
+        defined(record).filter(|(n, _)| self.key.iter().any(|(column, _)| column == n)).map(|(_, value)| value)
+    }
+
+    /// Returns the current row with this record's key.
+    pub fn current(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<Option<Vec<u8>>> {
+        let sql = format!("SELECT {} FROM {}{}", self.columns.join(", "), self.quoted, self.by_key(1));
+        statements.record(&sql, self.key_values(keyed))
+    }
+
+    /// Returns true if the row has a record's values, compared by `IS` as the session extension
+    /// does.
+    pub fn holds(&self, statements: &mut Statements<'_>, old: Record<'_>) -> rusqlite::Result<bool> {
+        let others = || defined(old).filter(|(n, _)| self.key.iter().all(|(column, _)| column != n));
+        let tests: String = others().map(|(n, _)| format!(" AND {} IS ?", self.columns[n])).collect();
+        let sql = format!("SELECT 1 FROM {}{}{tests}", self.quoted, self.by_key(1));
+        Ok(statements.record(&sql, self.key_values(old).chain(others().map(|(_, value)| value)))?.is_some())
+    }
+
+    pub fn delete(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<usize> {
+        statements.run(&format!("DELETE FROM {}{}", self.quoted, self.by_key(1)), self.key_values(keyed))
+    }
+
+    /// Inserts a row. `or_replace` deletes the rows that it conflicts with.
+    pub fn insert(
+        &self,
+        statements: &mut Statements<'_>,
+        new: Record<'_>,
+        or_replace: bool,
+    ) -> rusqlite::Result<usize> {
+        self.insert_into(statements, &self.columns, new.values(), or_replace)
+    }
+
+    /// Inserts a row and lets SQLite choose its first column, the rowid.
+    pub fn append(
+        &self,
+        statements: &mut Statements<'_>,
+        new: Record<'_>,
+        or_replace: bool,
+    ) -> rusqlite::Result<usize> {
+        self.insert_into(statements, &self.columns[1..], new.values().skip(1), or_replace)
+    }
+
+    fn insert_into<'v>(
+        &self,
+        statements: &mut Statements<'_>,
+        columns: &[String],
+        values: impl Iterator<Item = Option<Value<'v>>>,
+        or_replace: bool,
+    ) -> rusqlite::Result<usize> {
+        let (resolution, marks) = (resolution(or_replace), vec!["?"; columns.len()].join(", "));
+        let sql = format!("INSERT {resolution} INTO {}({}) VALUES({marks})", self.quoted, columns.join(", "));
+        statements.run(&sql, values.map(Option::unwrap_or_default))
+    }
+
+    pub fn update(
+        &self,
+        statements: &mut Statements<'_>,
+        old: Record<'_>,
+        new: Record<'_>,
+        or_replace: bool,
+    ) -> rusqlite::Result<usize> {
+        let (mut sets, mut values) = (Vec::new(), Vec::new());
+        for (n, value) in defined(new) {
+            values.push(value);
+            sets.push(format!("{} = ?{}", self.columns[n], values.len()));
+        }
+        let row = self.by_key(values.len() + 1);
+        let sql = format!("UPDATE {} {} SET {}{row}", resolution(or_replace), self.quoted, sets.join(", "));
+        values.extend(self.key_values(old));
+        statements.run(&sql, values)
+    }
+
+    /// Removes and returns a row, if it exists, so that [`TargetTable::restore`] can restore it.
+    pub fn remove(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<Option<RemovedRow>> {
+        let Some(known) = self.current(statements, keyed)? else { return Ok(None) };
+        let mut rest = None;
+        if !self.rest.is_empty() {
+            let sql = format!("SELECT {} FROM {}{}", self.rest.join(", "), self.quoted, self.by_key(1));
+            rest = statements.record(&sql, self.key_values(keyed))?;
+        }
+        self.delete(statements, keyed)?;
+        Ok(Some(RemovedRow { known, rest: rest.unwrap_or_default() }))
+    }
+
+    pub fn restore(&self, statements: &mut Statements<'_>, row: &RemovedRow) -> rusqlite::Result<usize> {
+        let (columns, bytes) = ([&self.columns[..], &self.rest].concat(), [&row.known[..], &row.rest].concat());
+        let record = Record::parse(&bytes, columns.len()).expect("a record that was made of these columns");
+        self.insert_into(statements, &columns, record.values(), false)
+    }
+
+    /// Moves a row to an unused rowid. This is safe because the row is identified by its declared
+    /// key.
+    pub fn reassign_rowid(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<usize> {
+        let (table, rowid) = (&self.quoted, &self.columns[0]);
+        let sql = format!("UPDATE {table} SET {rowid} = (SELECT max({rowid}) + 1 FROM {table}) WHERE {rowid} = ?1");
+        statements.run(&sql, self.key_values(keyed))
+    }
+
+    pub fn json(&self, record: &[u8]) -> String {
+        let mut object = JsonObject::default();
+        if let Ok(record) = Record::parse(record, self.columns.len()) {
+            defined(record).for_each(|(n, value)| object.add(&self.names[n], &value));
+        }
+        object.finish()
+    }
+}

@@ -1,0 +1,196 @@
+//! Keeps virtual tables consistent with their shadow tables when changes are applied.
+
+use std::collections::BTreeSet;
+
+use maniac_history::{Encoding, Schema, SchemaRow};
+use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::{Cause, HostError};
+use rusqlite::Connection;
+
+use crate::conflict::{Conflict, Kind, object_key};
+use crate::error::Result;
+use crate::planner::{self, Index, IndexStep, MergePlan, ShadowChanges, Translated};
+
+/// Returns a conflict for each virtual table that cannot be merged, or whose module this connection
+/// lacks.
+pub fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
+    let mut refused: Vec<_> = plan.refusals.iter().map(|one| conflict(&one.table, one.reason.clone())).collect();
+    let needed = plan.indexes.iter().filter(|index| index.step != IndexStep::Reread);
+    for table in needed.map(|index| &index.table).collect::<BTreeSet<_>>() {
+        let prepared = db.prepare(&format!("SELECT 1 FROM main.{}", quote_identifier(table)));
+        if let Err(error) = prepared
+            && matches!(Cause::of(&error), Some(Cause::MissingModule | Cause::MissingTokenizer))
+        {
+            refused.push(conflict(table, format!("{error}; merge on a connection that has it")));
+        }
+    }
+    refused
+}
+
+fn conflict(table: &str, reason: String) -> Conflict {
+    Conflict::new(Kind::VirtualTable, table, object_key("table", table), Some(format!("table \"{table}\": {reason}")))
+}
+
+/// Reconfigures, rebuilds and reloads virtual tables, in that order, after all rows are applied.
+pub fn finish(db: &Connection, schema: &str, indexes: &[Index]) -> Result<()> {
+    for wanted in [IndexStep::Configure, IndexStep::Rebuild, IndexStep::Reread] {
+        for index in indexes.iter().filter(|index| index.step == wanted) {
+            let done = match wanted {
+                IndexStep::Configure => configure(db, schema, &index.table),
+                IndexStep::Rebuild => rebuild(db, schema, &index.table),
+                IndexStep::Reread => reread(db, schema, &index.table),
+                IndexStep::Write => Ok(()),
+            };
+            done.map_err(|error| HostError::from(error).context(format!("table {}", index.table)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Passes the stored settings to FTS5, which would otherwise keep using its cached ones.
+fn configure(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
+    let (schema, name) = (quote_identifier(schema), quote_identifier(table));
+    let stored = quote_identifier(&format!("{table}_config"));
+    let mut settings = db.prepare(&format!("SELECT k, v FROM {schema}.{stored} WHERE k <> 'version'"))?;
+    let settings = settings.query_map((), |row| Ok((row.get::<_, String>(0)?, row.get(1)?)))?;
+    for setting in settings.collect::<rusqlite::Result<Vec<(String, rusqlite::types::Value)>>>()? {
+        let set = db.execute(&format!("INSERT INTO {schema}.{name}({name}, rank) VALUES (?1, ?2)"), setting);
+        // A setting that this version of FTS5 does not know stays stored for later versions.
+        let unknown = |error: &rusqlite::Error| {
+            error.sqlite_error().is_some_and(|error| error.extended_code == rusqlite::ffi::SQLITE_ERROR)
+        };
+        set.map(drop).or_else(|error| if unknown(&error) { Ok(()) } else { Err(error) })?;
+    }
+    Ok(())
+}
+
+fn rebuild(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
+    let (schema, name) = (quote_identifier(schema), quote_identifier(table));
+    db.execute_batch(&format!("INSERT INTO {schema}.{name}({name}) VALUES ('rebuild')"))
+}
+
+/// Makes a module discard its cached index, by rolling back a savepoint with an empty write to the
+/// table. If the module is not loaded, there is no cache.
+fn reread(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
+    let nothing = format!("DELETE FROM {}.{} WHERE 0", quote_identifier(schema), quote_identifier(table));
+    let Ok(mut nothing) = db.prepare(&nothing) else { return Ok(()) };
+    db.execute_batch("SAVEPOINT maniac_reread")?;
+    // A table that rejects DELETE cannot be reset this way, and is skipped.
+    let _ = nothing.raw_execute();
+    db.execute_batch("ROLLBACK TO maniac_reread; RELEASE maniac_reread")?;
+    Ok(())
+}
+
+/// Translates a changeset for a database of this connection.
+pub fn translate(db: &Connection, schema: &str, changeset: &[u8]) -> Result<Translated> {
+    let rows = schema_rows(db, schema)?;
+    // A schema that cannot be parsed is treated as having no virtual tables.
+    let schema = Schema::from_rows(rows, Encoding::Utf8).unwrap_or_default();
+    Ok(planner::translate(&schema, changeset)?)
+}
+
+fn schema_rows(db: &Connection, schema: &str) -> rusqlite::Result<Vec<SchemaRow>> {
+    let sql = "SELECT rowid, type, name, tbl_name, ifnull(rootpage, 0), sql FROM {}.sqlite_master WHERE type = 'table'";
+    let mut rows = db.prepare(&sql.replace("{}", &quote_identifier(schema)))?;
+    let rows = rows.query_map((), |row| {
+        let (rowid, kind, name) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        Ok(SchemaRow { rowid, kind, name, table_name: row.get(3)?, root: row.get(4)?, sql: row.get(5)? })
+    })?;
+    rows.collect()
+}
+
+/// Virtual tables whose shadow rows are applied one by one.
+pub struct RawIndexes<'c> {
+    db: &'c Connection,
+    schema: &'c str,
+    indexes: Vec<RawIndex<'c>>,
+}
+
+struct RawIndex<'c> {
+    raw: &'c ShadowChanges,
+    /// True if the index covers every row of its content table, so that it can be rebuilt.
+    complete: bool,
+    /// False if an FTS3 or FTS4 index already failed its integrity check before the changes.
+    checked: bool,
+}
+
+impl<'c> RawIndexes<'c> {
+    /// Records the state of the indexes. Must be called before any change is applied.
+    pub fn before(db: &'c Connection, schema: &'c str, translated: &'c Translated) -> RawIndexes<'c> {
+        let index = |raw: &'c ShadowChanges| {
+            let compared = matches!(raw.module.as_str(), "fts3" | "fts4");
+            let complete = raw.content.is_some() && is_complete(db, schema, raw);
+            RawIndex { raw, complete, checked: !compared || passes_integrity_check(db, schema, raw) }
+        };
+        RawIndexes { db, schema, indexes: translated.raw.iter().map(index).collect() }
+    }
+
+    /// Removes the conflicts in shadow tables, and returns the virtual tables that they belong to.
+    pub fn torn(&self, conflicts: &mut Vec<Conflict>) -> BTreeSet<&'c str> {
+        let mut torn = BTreeSet::new();
+        for RawIndex { raw, .. } in &self.indexes {
+            let before = conflicts.len();
+            conflicts.retain(|conflict| !raw.storage.iter().any(|name| conflict.table.eq_ignore_ascii_case(name)));
+            if conflicts.len() < before {
+                torn.insert(raw.table.as_str());
+            }
+        }
+        torn
+    }
+
+    /// Rebuilds inconsistent indexes, and returns a conflict for each that cannot be rebuilt. If
+    /// the changes are rolled back anyway, only collects the conflicts.
+    pub fn repair(&self, torn: &BTreeSet<&str>, rolled_back: bool) -> Result<Vec<Conflict>> {
+        let mut refused = Vec::new();
+        for RawIndex { raw, complete, checked } in &self.indexes {
+            let is_torn = torn.contains(raw.table.as_str()) || raw.is_renumbered;
+            if !is_torn && (rolled_back || !checked || passes_integrity_check(self.db, self.schema, raw)) {
+                continue;
+            }
+            if !complete {
+                let reason = match raw.is_renumbered {
+                    true if raw.content.is_none() => {
+                        "its module relies on rowids that are not in a changeset; merge the branch instead"
+                    }
+                    true => "it indexes some of the rows of a table whose rowids are not in a changeset",
+                    false => "its content was changed here too, and can't be merged with that of a changeset",
+                };
+                refused.push(conflict(&raw.table, reason.to_owned()));
+            } else if !rolled_back {
+                rebuild(self.db, self.schema, &raw.table)?;
+            }
+        }
+        Ok(refused)
+    }
+}
+
+/// Returns true unless an external-content index is known to differ from its table's set of rows.
+fn is_complete(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
+    let Some((content, rowid)) = &raw.content else { return false };
+    let id = if raw.module == "fts5" { "id" } else { "docid" };
+    let sizes = format!("{}.{}", quote_identifier(schema), quote_identifier(&format!("{}_docsize", raw.table)));
+    let (content, rowid) =
+        (format!("{}.{}", quote_identifier(schema), quote_identifier(content)), quote_identifier(rowid));
+    let sql = format!(
+        "SELECT (SELECT count(*) FROM {sizes}) = (SELECT count(*) FROM {content}) AND NOT EXISTS \
+         (SELECT 1 FROM {sizes} WHERE {id} NOT IN (SELECT {rowid} FROM {content}))"
+    );
+    // The query fails for a view without a rowid, or an index without a docsize table.
+    db.query_row(&sql, (), |row| row.get(0)).unwrap_or(true)
+}
+
+/// Runs the module's integrity check. Returns true if the module is not loaded.
+fn passes_integrity_check(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
+    let (quoted, name) = (quote_identifier(schema), quote_identifier(&raw.table));
+    if db.prepare(&format!("SELECT 1 FROM {quoted}.{name}")).is_err() {
+        return true;
+    }
+    match raw.module.as_str() {
+        "rtree" | "rtree_i32" | "geopoly" => {
+            let checked =
+                db.query_row("SELECT rtreecheck(?1, ?2)", [schema, &raw.table], |row| row.get::<_, String>(0));
+            checked.is_ok_and(|found| found == "ok")
+        }
+        _ => db.execute_batch(&format!("INSERT INTO {quoted}.{name}({name}) VALUES ('integrity-check')")).is_ok(),
+    }
+}

@@ -1,0 +1,132 @@
+//! Describes the conflicts that `maniac_conflicts` lists.
+
+use maniac_base::Value;
+use maniac_changeset::Op;
+use maniac_history::{JsonObject, TableRow};
+
+/// The `on_conflict` policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Policy {
+    /// Roll back all changes.
+    Abort,
+    /// The incoming changes win.
+    Theirs,
+    /// The existing rows win.
+    Ours,
+}
+
+impl Policy {
+    /// Returns the outcome of a conflict that the policy can resolve.
+    pub(crate) fn resolution(self) -> Resolution {
+        match self {
+            Policy::Abort => Resolution::Aborted,
+            Policy::Theirs => Resolution::Replaced,
+            Policy::Ours => Resolution::Omitted,
+        }
+    }
+}
+
+/// The cause of a conflict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// The row to update or delete holds other values than the change expects.
+    Data,
+    /// The row to update or delete does not exist.
+    NotFound,
+    /// A row with the inserted key already exists.
+    Conflict,
+    /// The row violates a constraint.
+    Constraint,
+    /// The row would lose its parent row.
+    ForeignKey,
+    /// Both branches changed the row since they diverged.
+    Both,
+    /// Both branches changed the same table, index, view or trigger.
+    Schema,
+    /// The merged schema would be invalid under every policy.
+    Broken,
+    /// A virtual table whose content can't be merged.
+    VirtualTable,
+}
+
+impl Kind {
+    /// Returns the name that `maniac_conflicts` shows.
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::Data => "data",
+            Kind::NotFound => "not found",
+            Kind::Conflict => "exists",
+            Kind::Constraint => "constraint",
+            Kind::ForeignKey => "foreign key",
+            Kind::Both => "both changed",
+            Kind::Schema | Kind::Broken => "schema",
+            Kind::VirtualTable => "virtual table",
+        }
+    }
+}
+
+/// A change that cannot be applied as it is.
+#[derive(Clone, Debug)]
+pub struct Conflict {
+    /// The name of the table.
+    pub table: String,
+    /// The operation, if the conflict is about one change.
+    pub op: Option<Op>,
+    /// The cause.
+    pub kind: Kind,
+    /// The row's key as JSON. The next three fields are JSON too.
+    pub key: String,
+    /// The values that the change expects.
+    pub old: Option<String>,
+    /// The values that the change writes.
+    pub new: Option<String>,
+    /// The existing row.
+    pub current: Option<String>,
+    /// The outcome.
+    pub resolution: Resolution,
+    /// An explanation, if the kind is not enough.
+    pub reason: Option<String>,
+}
+
+impl Conflict {
+    /// Returns an unresolved conflict without values.
+    pub fn new(kind: Kind, table: &str, key: String, reason: Option<String>) -> Conflict {
+        let (table, resolution) = (table.to_owned(), Resolution::Aborted);
+        Conflict { table, op: None, kind, key, old: None, new: None, current: None, resolution, reason }
+    }
+
+    pub(crate) fn of_change(kind: Kind, change: TableRow, current: Option<String>, resolution: Resolution) -> Conflict {
+        let TableRow { table, op, key, old, new, .. } = change;
+        Conflict { table, op: Some(op), kind, key, old, new, current, resolution, reason: None }
+    }
+}
+
+/// The outcome of a conflict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resolution {
+    /// All changes were rolled back.
+    Aborted,
+    /// The incoming change was applied.
+    Replaced,
+    /// The incoming change was left out.
+    Omitted,
+}
+
+impl Resolution {
+    /// Returns the name that `maniac_conflicts` shows.
+    pub fn name(self) -> &'static str {
+        match self {
+            Resolution::Aborted => "aborted",
+            Resolution::Replaced => "replaced",
+            Resolution::Omitted => "omitted",
+        }
+    }
+}
+
+/// Returns the JSON key of a conflict about a schema object.
+pub fn object_key(kind: &str, name: &str) -> String {
+    let mut key = JsonObject::default();
+    key.add("type", &Value::text(kind));
+    key.add("name", &Value::text(name));
+    key.finish()
+}

@@ -1,0 +1,63 @@
+//! The crate's error type.
+
+use maniac_base::Kind;
+use maniac_sqlite_host::HostError;
+use maniac_sync::SyncError;
+
+pub type Result<T> = std::result::Result<T, MergeError>;
+
+/// An error in a merge, a revert or a pull, or in applying a changeset.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
+pub enum MergeError {
+    /// SQLite or the store failed.
+    #[error(transparent)]
+    Host(HostError),
+    /// A fetch or a push failed.
+    #[error(transparent)]
+    Sync(SyncError),
+    /// An option or a version is invalid.
+    #[error("{0}")]
+    BadArgument(String),
+    /// Conflicts have caused all changes to be rolled back.
+    #[error("{0}")]
+    Conflicts(String),
+    /// The changes of a table do not fit the database.
+    #[error("table {table}: {reason}")]
+    TableMismatch { table: String, reason: &'static str },
+    /// A row cannot be renumbered.
+    #[error(
+        "row {id} of {table} needs a new id, but the branch \"{branch}\" has it too, nothing changed: merge and drop that branch first"
+    )]
+    SharedRow { table: String, id: i64, branch: String },
+    /// A rename that was passed to a merge matches no change.
+    #[error(
+        "neither branch has a change that could be the rename of \"{from}\" to \"{to}\". Give the old name as table or \
+         table.column, as the ancestor has it, and the new name alone"
+    )]
+    BadRename { from: String, to: String },
+    /// A merge needs the caller to confirm or deny that a column was renamed.
+    #[error(
+        "nothing changed, because the rows suggest but do not prove that a branch renamed {table}.{from} to {to}. \
+         If it did, give '{{\"{table}.{from}\": \"{to}\"}}' and the table's other renames as the third argument of \
+         maniac_merge. If it did not, give '{{\"{table}.{name}\": \"{name}\"}}'"
+    )]
+    AmbiguousRename { table: String, from: String, to: String, name: String },
+}
+
+impl MergeError {
+    /// Returns the category of the error, from which the extension derives its result code.
+    pub fn kind(&self) -> Kind {
+        match self {
+            MergeError::Host(error) => error.kind,
+            MergeError::Sync(error) => error.kind(),
+            _ => Kind::Input,
+        }
+    }
+}
+
+impl<E: Into<HostError>> From<E> for MergeError {
+    fn from(error: E) -> MergeError {
+        MergeError::Host(error.into())
+    }
+}

@@ -1,0 +1,68 @@
+//! Merges into a branch that has no changes of its own, by taking the source's pages.
+
+use maniac_base::{PageNo, PageSource};
+use maniac_connection::has_same_pages;
+use maniac_history::difference_rows;
+use maniac_sqlite_host::Branch;
+use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_store::{MergeBases, Snapshot};
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+
+use crate::apply::foreign_keys::Violations;
+use crate::error::Result;
+use crate::options::Options;
+use crate::outcome::Merged;
+
+/// A difference of at most this many pages is merged row by row. That takes no longer, and logs a
+/// changeset, which readers need not derive.
+const MAX_SMALL_PAGES: usize = 64;
+/// The offset of the number of free pages in SQLite's header.
+const FREE_PAGES: usize = 36;
+
+/// Fast-forwards the connection's branch, or returns `None` if the merge must compare rows.
+pub fn fast_forward(
+    db: &Connection,
+    branch: &Branch,
+    bases: &MergeBases,
+    ours: &Snapshot,
+    theirs: &Snapshot,
+    options: &Options,
+) -> Result<Option<Merged>> {
+    let base = &bases.newest;
+    let has_one_base = bases.others.is_empty() && bases.pruned.is_empty();
+    if !has_one_base || !options.renames.is_empty() || is_small(base, theirs)? || !is_unchanged(base, ours)? {
+        return Ok(None);
+    }
+    // A row merge lists the rows that violate a foreign key.
+    if db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)? && Violations::count(&to_snapshot(theirs)?)? > 0 {
+        return Ok(None);
+    }
+    if !options.is_dry_run {
+        let writer = branch.lock(db, &|| !branch.vfs.is_interrupted(db))?;
+        if writer.head().version() != ours.version() {
+            return Ok(None);
+        }
+        writer.fast_forward(theirs)?;
+    }
+    Ok(Some(Merged { ancestor: base.version(), source: theirs.version(), is_fast_forward: true, ..Merged::default() }))
+}
+
+fn is_small(from: &Snapshot, to: &Snapshot) -> Result<bool> {
+    // Deleting rows frees pages without writing them.
+    let freed = free_pages(from)?.abs_diff(free_pages(to)?) + from.page_count().saturating_sub(to.page_count());
+    Ok(to.page_count() == 0 || from.differing_pages(to)?.len() + freed as usize <= MAX_SMALL_PAGES)
+}
+
+fn free_pages(snapshot: &Snapshot) -> Result<u32> {
+    let mut count = [0; 4];
+    if snapshot.page_count() > 0 {
+        snapshot.read(PageNo(1), FREE_PAGES, &mut count).map_err(maniac_connection::ConnectionError::from)?;
+    }
+    Ok(u32::from_be_bytes(count))
+}
+
+/// Returns true if the branch has the content of the base, as it also does after a small merge.
+fn is_unchanged(base: &Snapshot, ours: &Snapshot) -> Result<bool> {
+    Ok(has_same_pages(base, ours)? || is_small(base, ours)? && difference_rows(base, ours, None)?.next().is_none())
+}

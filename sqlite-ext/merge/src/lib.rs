@@ -1,0 +1,34 @@
+//! Merges, reverts and pulls into a branch, and applies changesets to any SQLite database.
+//!
+//! ```text
+//!   merge, revert, pull ── three snapshots ── planner ── MergePlan ─┐
+//!   apply ──────────────── a changeset ─────────────────────────────┴─ SQL on a connection
+//! ```
+//!
+//! `planner` reads only snapshots, and `apply` writes only through SQL. Conflicts are results and
+//! not errors, so that the caller can list them.
+
+#![warn(missing_docs)]
+
+mod apply;
+mod conflict;
+mod error;
+mod fast_forward;
+mod merge;
+mod options;
+mod outcome;
+mod planner;
+mod pull;
+mod review;
+
+pub use apply::changeset::apply;
+pub use conflict::{Conflict, Kind, Policy, Resolution};
+pub use error::MergeError;
+pub use merge::{merge, reset, revert};
+pub use options::Options;
+pub use outcome::{Applied, Merged};
+pub use planner::Renumbered;
+pub use pull::{pull, sync};
+
+#[cfg(test)]
+mod tests;

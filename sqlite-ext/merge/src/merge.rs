@@ -1,0 +1,218 @@
+//! Merges another branch's changes, or the inverse of a transaction, as a single version.
+//!
+//! In each function, `db` has `branch` open as `main`, and has no open transaction.
+
+use std::collections::HashSet;
+
+use maniac_base::{PageSource, Version};
+use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::{Atomic, Branch};
+use maniac_store::{MergeBases, Snapshot, VersionRef};
+use rusqlite::Connection;
+
+use crate::apply::foreign_keys::Violations;
+use crate::apply::guard::SettingsGuard;
+use crate::apply::key_collisions::{Side, misplaced_rows};
+use crate::apply::plan::{conflicts, execute_plan};
+use crate::apply::savepoint::Savepoint;
+use crate::apply::{constraints, virtual_tables};
+use crate::conflict::{Conflict, Kind, Policy, Resolution};
+use crate::error::{MergeError, Result};
+use crate::fast_forward::fast_forward;
+use crate::options::Options;
+use crate::outcome::{Applied, Merged};
+use crate::planner::{Constraints, MergeOptions, MergePlan, Rename, merge_plan};
+use crate::review::keep_for_review;
+
+/// The changes that a merge brings into the branch.
+#[derive(Clone, Copy)]
+pub enum Source<'s> {
+    /// Those of the branch with this name.
+    Branch(&'s str),
+    /// Those of the origin. Its column order is kept, so that other clones see only appended
+    /// columns.
+    Origin,
+    /// The inverse of the transaction between two snapshots. No merge is recorded.
+    Revert { before: &'s Snapshot, after: &'s Snapshot },
+}
+
+impl Source<'_> {
+    /// Returns the merge bases and the source's snapshot.
+    fn resolve(self, ours: &Snapshot) -> Result<(MergeBases, Snapshot)> {
+        let name = match self {
+            Source::Branch(name) => name,
+            Source::Origin => maniac_sync::TRACKING_BRANCH,
+            Source::Revert { before, after } => {
+                let bases =
+                    MergeBases { newest: after.clone(), others: Vec::new(), pruned: Vec::new(), is_up_to_date: true };
+                return Ok((bases, before.clone()));
+            }
+        };
+        let (_, theirs) = ours.store().newest_snapshot(ours.store().refs().branch(name)?.id)?;
+        Ok((ours.merge_bases(&theirs)?, theirs))
+    }
+}
+
+/// Merges the branch named `source`, by a fast-forward if possible.
+///
+/// # Errors
+/// `BadRename`, `AmbiguousRename`, `SharedRow` or `Host`. [`Merged::outcome`] reports conflicts.
+pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) -> Result<Merged> {
+    let (source, ours) = (Source::Branch(source), branch.vfs.snapshot(db)?);
+    let (bases, theirs) = source.resolve(&ours)?;
+    fast_forward(db, branch, &bases, &ours, &theirs, options)?
+        .map_or_else(|| merge_rows(db, branch, source, options), Ok)
+}
+
+/// Takes back one transaction, and keeps the later ones.
+///
+/// # Errors
+/// `BadArgument` if the version is not a transaction of the branch, or an error of [`merge`].
+pub fn revert(db: &Connection, branch: &Branch, version: i64, options: &Options) -> Result<Merged> {
+    let at = Version(version.max(0) as u64);
+    let after = &branch.store.snapshot(branch.id, at)?;
+    if version < 1 || after.version() != at {
+        let message = format!("version {version} is not a transaction of this branch; maniac_log lists them");
+        return Err(MergeError::BadArgument(message));
+    }
+    let before = &branch.store.snapshot(branch.id, Version(at.0 - 1))?;
+    merge_rows(db, branch, Source::Revert { before, after }, options)
+}
+
+/// Gives the branch its earlier content again, and returns the new version.
+///
+/// # Errors
+/// `BadArgument` if the database was empty then, or `Host`.
+pub fn reset(db: &Connection, branch: &Branch, at: VersionRef) -> Result<Version> {
+    let target = branch.store.snapshot(branch.id, branch.store.refs().resolve(branch.id, at)?)?;
+    if target.page_count() == 0 {
+        return Err(MergeError::BadArgument("the database did not exist yet at that point; choose a later one".into()));
+    }
+    Ok(branch.lock(db, &|| !branch.vfs.is_interrupted(db))?.restore(&target)?)
+}
+
+/// Merges changes row by row.
+pub fn merge_rows(db: &Connection, branch: &Branch, source: Source<'_>, options: &Options) -> Result<Merged> {
+    let guard = &SettingsGuard::new(db)?;
+    // Take the write lock first, so that no commit falls between the comparison and the merge.
+    let atomic = Atomic::begin(db, branch.vfs, true)?;
+    let ours = &branch.vfs.snapshot(db)?;
+    let (bases, theirs) = &source.resolve(ours)?;
+    let constraints = options.renumbers.then(|| constraints::read(db)).transpose()?;
+    let mut merge = RowMerge { db, guard, atomic, bases, ours, theirs, renames: &options.renames, constraints, source };
+    let mut merged = Merged { ancestor: bases.newest.version(), source: theirs.version(), ..Merged::default() };
+    let trial = Savepoint::begin(db)?;
+    let source_changed = merge.attempt(options.policy, &mut merged.applied)?;
+    if merged.applied.rolled_back {
+        drop(trial);
+        merged.viable_policies = merge.viable_policies(&mut merged.applied)?;
+    } else if source_changed && !options.is_dry_run {
+        trial.keep()?;
+        if matches!(source, Source::Origin) {
+            keep_for_review(db, ours, &merged.applied.conflicts)?;
+        }
+        if matches!(source, Source::Revert { .. }) {
+            merge.atomic.commit()
+        } else {
+            merge.atomic.commit_merge(theirs)
+        }?;
+        tracing::info!(rows = merged.applied.rows, "merge committed");
+    }
+    Ok(merged)
+}
+
+/// A merge whose transaction is open.
+struct RowMerge<'m> {
+    db: &'m Connection,
+    guard: &'m SettingsGuard<'m>,
+    atomic: Atomic<'m>,
+    bases: &'m MergeBases,
+    ours: &'m Snapshot,
+    theirs: &'m Snapshot,
+    renames: &'m [Rename],
+    /// Present if colliding rows are renumbered.
+    constraints: Option<Constraints>,
+    source: Source<'m>,
+}
+
+impl RowMerge<'_> {
+    /// Runs the merge in the open transaction. Returns true if the source branch has changes.
+    fn attempt(&mut self, policy: Policy, applied: &mut Applied) -> Result<bool> {
+        let RowMerge { db, guard, ours, theirs, .. } = *self;
+        // The result may violate as many foreign keys as either branch did.
+        let tolerated = || Ok(Violations::count(&to_snapshot(ours)?)?.max(Violations::count(&to_snapshot(theirs)?)?));
+        let mut theirs_first = HashSet::new();
+        loop {
+            let options = MergeOptions {
+                policy,
+                renames: self.renames,
+                theirs_first: &theirs_first,
+                has_their_order: matches!(self.source, Source::Origin),
+                renumber: self.constraints.as_ref(),
+            };
+            let mut plan = merge_plan(self.bases, ours, theirs, options)?;
+            if matches!(self.source, Source::Revert { .. }) {
+                // The ids of reverted rows must not be assigned again. A rebuilt table needs its
+                // counter.
+                let MergePlan { counters, statements, .. } = &mut plan;
+                counters.retain(|(table, _)| statements.iter().any(|statement| statement.name == *table));
+            }
+            constraints::check_not_shared(&plan.renumbered, ours, theirs)?;
+            applied.renumbered = plan.renumbered.clone();
+            applied.conflicts = conflicts(&plan, policy);
+            applied.conflicts.extend(virtual_tables::refused(db, &plan));
+            let unresolved = plan.schema_conflicts.iter().any(|conflict| !conflict.resolved);
+            applied.conflicts.extend(misplaced(db, theirs, &plan, policy)?);
+            let is_final = |conflict: &Conflict| matches!(conflict.kind, Kind::VirtualTable | Kind::ForeignKey);
+            let unresolved = unresolved || applied.conflicts.iter().any(is_final);
+            applied.rolled_back = unresolved || policy == Policy::Abort && !plan.conflicts.is_empty();
+            if !applied.rolled_back && plan.source_changed {
+                let trial = Savepoint::begin(db)?;
+                self.atomic.hide_temp_triggers()?;
+                if let Some(table) = execute_plan(db, &plan, policy, guard, &tolerated, applied)? {
+                    theirs_first.insert(table);
+                    continue;
+                }
+                trial.keep()?;
+            }
+            return Ok(plan.source_changed);
+        }
+    }
+
+    /// Tries both policies after a refusal, and returns those that succeed. The conflicts that only
+    /// a trial reaches are added to `refused`, so that no policy resolves an unlisted conflict.
+    fn viable_policies(&mut self, refused: &mut Applied) -> Result<Vec<&'static str>> {
+        let identity = |conflict: &Conflict| (conflict.kind.name(), conflict.table.clone(), conflict.key.clone());
+        let mut listed: HashSet<_> = refused.conflicts.iter().map(identity).collect();
+        let mut policies = Vec::new();
+        for (name, policy) in [("ours", Policy::Ours), ("theirs", Policy::Theirs)] {
+            let trial = Savepoint::begin(self.db)?;
+            let mut applied = Applied::default();
+            let outcome = self.attempt(policy, &mut applied);
+            drop(trial);
+            match outcome {
+                // An interrupt or a full disk has rolled back the transaction.
+                Err(error) if self.db.is_autocommit() => return Err(error),
+                // Any other error is reported when the caller chooses this policy.
+                outcome => policies.extend((outcome.is_ok() && !applied.rolled_back).then_some(name)),
+            }
+            refused
+                .conflicts
+                .extend(applied.conflicts.into_iter().filter(|conflict| listed.insert(identity(conflict))));
+        }
+        refused.conflicts.iter_mut().for_each(|conflict| conflict.resolution = Resolution::Aborted);
+        Ok(policies)
+    }
+}
+
+/// Returns the rows that a policy would leave referring to another row than before.
+fn misplaced(db: &Connection, theirs: &Snapshot, plan: &MergePlan, policy: Policy) -> Result<Vec<Conflict>> {
+    if plan.collisions.is_empty() || policy == Policy::Abort {
+        return Ok(Vec::new());
+    }
+    let source = to_snapshot(theirs)?;
+    let ours = Side { db, table: |collision| &collision.our_table };
+    let theirs = Side { db: &source, table: |collision| &collision.their_table };
+    let (loser, winner) = if policy == Policy::Ours { (theirs, ours) } else { (ours, theirs) };
+    Ok(misplaced_rows(plan, &loser, &winner)?)
+}

@@ -1,0 +1,91 @@
+//! The results of changesets and merges, and the advice for their conflicts.
+
+use maniac_base::Version;
+
+use crate::conflict::{Conflict, Kind};
+use crate::error::{MergeError, Result};
+use crate::planner::Renumbered;
+
+/// The result of applying changes.
+#[derive(Default)]
+pub struct Applied {
+    /// The number of changed rows.
+    pub rows: u64,
+    /// The conflicts, whether resolved or not.
+    pub conflicts: Vec<Conflict>,
+    /// True if a conflict caused all changes to be rolled back.
+    pub rolled_back: bool,
+    /// The rows to which a merge has given new ids.
+    pub renumbered: Vec<Renumbered>,
+}
+
+impl Applied {
+    /// Returns the number of changed rows.
+    ///
+    /// # Errors
+    /// `Conflicts`, which ends with `advice`, if the changes were rolled back.
+    pub fn outcome(&self, advice: &str) -> Result<u64> {
+        if !self.rolled_back {
+            return Ok(self.rows);
+        }
+        let message = match self.conflicts.len() {
+            1 => format!("1 conflict, nothing changed; SELECT * FROM maniac_conflicts shows it, {advice}"),
+            n => format!("{n} conflicts, nothing changed; SELECT * FROM maniac_conflicts lists them, {advice}"),
+        };
+        Err(MergeError::Conflicts(message))
+    }
+}
+
+/// The result of a merge.
+#[derive(Default)]
+pub struct Merged {
+    /// The changed rows and the conflicts.
+    pub applied: Applied,
+    /// If the merge was rolled back, the values of `on_conflict` with which it would succeed.
+    pub viable_policies: Vec<&'static str>,
+    /// The version of the newest merge base.
+    pub ancestor: Version,
+    /// The version that was merged.
+    pub source: Version,
+    /// True if the branch has taken the source's pages, so that no rows were counted.
+    pub is_fast_forward: bool,
+}
+
+impl Merged {
+    /// Returns the number of changed rows, or `None` after a fast-forward.
+    ///
+    /// # Errors
+    /// `Conflicts` if the merge was rolled back.
+    pub fn outcome(&self) -> Result<Option<u64>> {
+        let rows = self.applied.outcome(&advice(&self.applied.conflicts, &self.viable_policies))?;
+        Ok((!self.is_fast_forward).then_some(rows))
+    }
+}
+
+/// Returns advice for the error message. It suggests only policies that were tried successfully.
+fn advice(conflicts: &[Conflict], viable_policies: &[&str]) -> String {
+    let reason = |kind: Kind| {
+        let of_kind = conflicts.iter().find(|conflict| conflict.kind == kind)?;
+        Some(of_kind.reason.as_deref().unwrap_or_default())
+    };
+    if let Some(reason) = reason(Kind::VirtualTable).filter(|_| viable_policies.is_empty()) {
+        return reason.to_owned();
+    }
+    if let Some(reason) = reason(Kind::Constraint).filter(|reason| !reason.is_empty()) {
+        return reason.to_owned();
+    }
+    if reason(Kind::ForeignKey).is_some() && viable_policies.is_empty() {
+        return "first fix, on one branch, the rows whose parent row would be deleted or replaced".into();
+    }
+    let which = if conflicts.len() == 1 { "it" } else { "them" };
+    let named: Vec<String> = viable_policies.iter().map(|way| format!("'{way}'")).collect();
+    let resolves = match &named[..] {
+        [] => "change the schema of one branch first".to_owned(),
+        [one] => format!("on_conflict {one} resolves {which}, or change the schema of one branch first"),
+        _ => format!("on_conflict {} resolves {which}", named.join(" or ")),
+    };
+    match reason(Kind::Broken).or(reason(Kind::Schema)) {
+        Some(reason) => format!("{reason}; {resolves}"),
+        None => resolves,
+    }
+}

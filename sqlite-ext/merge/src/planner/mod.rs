@@ -1,0 +1,237 @@
+//! Plans a row-level three-way merge of another branch's changes into this branch.
+//!
+//! ```text
+//!             ancestor
+//!      O ↙             ↘ T          O, T: differences
+//!     ours               theirs
+//! ```
+//!
+//! - `plan` defines the result: statements, changesets and conflicts.
+//! - `bases` checks that all merge bases give the same result.
+//! - `descent` matches each side's tables with the ancestor's, and `lineages` joins both sides.
+//! - `tables` decides the outcome for each table, and `columns` merges two definitions.
+//! - `migrations` finds backfills and renames that have missed the other side's rows.
+//! - `schema` merges indexes, views and triggers, and generates the statements.
+//! - `renumbering` gives our rows new ids where both sides inserted under one automatic id.
+//! - `moves` finds keyless rows whose rowids differ from the ancestor's.
+//! - `rows` converts T to the merged layouts of `shape`. A row that O and T change differently is
+//!   a conflict.
+
+mod bases;
+mod columns;
+mod descent;
+mod key;
+mod lineages;
+mod migrations;
+mod moves;
+mod plan;
+mod renames;
+mod renumbering;
+mod rows;
+mod scan;
+mod schema;
+mod settings;
+mod shape;
+mod tables;
+mod virtual_tables;
+mod written_columns;
+
+use std::collections::{HashMap, HashSet};
+
+use maniac_diff::whole_tables;
+use maniac_history::{HistoryError, difference, schema_of};
+use maniac_sqlite_format::{Database, Encoding, Schema, Table};
+use maniac_store::{MergeBases, Snapshot};
+
+use self::descent::descent;
+use self::lineages::Schemas;
+use self::migrations::{Ancestor, Side};
+pub use self::plan::{
+    Index, IndexStep, KeyCollision, MergePlan, Renumbered, RowConflict, SchemaConflict, SchemaObject, Statement,
+};
+pub use self::renames::Rename;
+use self::renumbering::Renumbering;
+pub use self::renumbering::{Constraints, Reference};
+pub use self::schema::in_main;
+use self::tables::{Edited, edited};
+pub use self::virtual_tables::{ShadowChanges, Translated, content_query, translate};
+use self::written_columns::WrittenColumns;
+use crate::conflict::Policy;
+use crate::error::MergeError;
+
+/// The choices that a merge is planned with.
+#[derive(Clone, Copy)]
+pub struct MergeOptions<'o> {
+    /// The side that wins a conflict.
+    pub policy: Policy,
+    /// The renames that the user asserts.
+    pub renames: &'o [Rename],
+    /// A rebuilt table is normally filled with our rows first. These tables start from their rows
+    /// instead, because our rows may violate the new constraints until their changes are applied.
+    pub theirs_first: &'o HashSet<String>,
+    /// True if columns that both sides added come in their order, with ours last.
+    pub has_their_order: bool,
+    /// Our constraints, if rows that collide under an automatic id are to be renumbered.
+    pub renumber: Option<&'o Constraints>,
+}
+
+/// Plans how to apply to `ours` the changes that `theirs` has made since their merge bases.
+///
+/// # Errors
+/// `BadRename` or `AmbiguousRename` if the renames are wrong or incomplete; other errors if a
+/// snapshot is unreadable. Conflicts are not errors: the plan lists them.
+pub fn merge_plan(
+    bases: &MergeBases,
+    ours: &Snapshot,
+    theirs: &Snapshot,
+    options: MergeOptions<'_>,
+) -> Result<MergePlan, MergeError> {
+    bases::plan(bases, options.policy, |base| match plan_from(base, ours, theirs, options) {
+        // Another base may already include the rename.
+        Err(MergeError::BadRename { .. }) if base.version() != bases.newest.version() => {
+            plan_from(base, ours, theirs, MergeOptions { renames: &[], ..options })
+        }
+        plan => plan,
+    })
+}
+
+/// Plans a merge from one ancestor.
+fn plan_from(
+    base: &Snapshot,
+    ours: &Snapshot,
+    theirs: &Snapshot,
+    MergeOptions { policy, renames, theirs_first, has_their_order, renumber }: MergeOptions<'_>,
+) -> Result<MergePlan, MergeError> {
+    let mut their_changes = difference(base, theirs)?;
+    let mut plan = MergePlan::default();
+    let settings = settings::Sides::read(base, ours, theirs)?;
+    if their_changes.changeset.is_empty() && their_changes.schema.is_empty() && !settings.changed_there() {
+        return Ok(plan);
+    }
+    plan.source_changed = true;
+    let mut our_changes = difference(base, ours)?;
+    let mut schemas = Schemas { base: schema_of(base)?, ours: schema_of(ours)?, theirs: schema_of(theirs)? };
+    let our_tables = descent((base, &schemas.base), (ours, &schemas.ours), renames, &mut our_changes.changeset)?;
+    let their_tables =
+        descent((base, &schemas.base), (theirs, &schemas.theirs), renames, &mut their_changes.changeset)?;
+    let is_used = |rename: &&Rename| {
+        our_tables.iter().chain(&their_tables).any(|pair| {
+            rename.is_of_table(pair) || rename.column_in(pair).is_some_and(|(from, to)| pair.columns[to] == Some(from))
+        })
+    };
+    if let Some(Rename { from, to }) = renames.iter().find(|rename| !is_used(rename)).cloned() {
+        return Err(MergeError::BadRename { from, to });
+    }
+    let written = |changes: &[u8], schema, side: &Snapshot| {
+        WrittenColumns::read(changes, schema)
+            .map_err(|source| HistoryError::Changeset { version: side.version(), source })
+    };
+    let edited = Edited {
+        columns_here: written(&our_changes.changeset, &schemas.ours, ours)?,
+        columns_there: written(&their_changes.changeset, &schemas.theirs, theirs)?,
+        here: edited(&our_changes.changeset, &schemas.ours, ours)?,
+        there: edited(&their_changes.changeset, &schemas.theirs, theirs)?,
+    };
+    let mut lineages = lineages::lineages(&schemas.base, our_tables, their_tables);
+    let mut decisions = tables::decide(
+        &lineages,
+        &edited,
+        (policy, has_their_order),
+        theirs_first,
+        encoding(ours)?,
+        &mut plan.schema_conflicts,
+    );
+    for (lineage, _) in lineages.iter().zip(&decisions).filter(|(_, decision)| !decision.resolved) {
+        let (Some(table), Some(here), Some(there)) = (&lineage.base, &lineage.ours, &lineage.theirs) else { continue };
+        let here = Side { snapshot: ours, schema: &schemas.ours, table: here, written: &edited.columns_here };
+        let there = Side { snapshot: theirs, schema: &schemas.theirs, table: there, written: &edited.columns_there };
+        if !lineage.is_shadow() && !lineage.is_virtual() {
+            let reason = Ancestor { snapshot: base, schema: &schemas.base, table }.incomplete_migration(here, there)?;
+            plan.schema_conflicts.extend(reason.map(|reason| tables::conflict(lineage, reason, policy)));
+        }
+    }
+    plan.redefined_by_loser = tables::redefined_by_loser(&lineages, &decisions, policy);
+    if !edited.there.is_empty() {
+        plan.our_unique_indexes = schema::unique_only_in_ours(&schemas);
+    }
+    if !their_changes.schema.is_empty() || !plan.schema_conflicts.is_empty() || !plan.our_unique_indexes.is_empty() {
+        schema::plan(&schemas, &lineages, &decisions, policy, &mut plan);
+    }
+    let merge = virtual_tables::Merge {
+        schemas: &mut schemas,
+        base,
+        ours,
+        theirs,
+        changed_here: &edited.here,
+        changed_there: &edited.there,
+        lineages: &mut lineages,
+        decisions: &mut decisions,
+        plan: &mut plan,
+    };
+    let replaced = merge.run()?;
+    let theirs_whole = |name: &str| {
+        let named = |table: &Table| table.name.eq_ignore_ascii_case(name);
+        let lineage =
+            lineages.iter().position(|lineage| lineage.theirs.as_ref().is_some_and(|side| named(&side.table)));
+        lineage.is_some_and(|n| decisions[n].rows.is_whole())
+    };
+    let version = theirs.version();
+    let whole = match decisions.iter().any(|decision| decision.rows.is_whole()) {
+        true => whole_tables(theirs, &|table| table.is_tracked() && theirs_whole(&table.name))
+            .map_err(|source| HistoryError::Diff { version, source })?,
+        false => Vec::new(),
+    };
+    let changeset = |source| HistoryError::Changeset { version, source };
+    let whole = replaced.whole(&whole).map_err(changeset)?;
+    let base_to_theirs = replaced.base_to_theirs(&their_changes.changeset).map_err(changeset)?;
+    let base_to_ours = replaced.base_to_ours(&our_changes.changeset).map_err(changeset)?;
+    let mut renumbering = Renumbering::default();
+    if let Some(constraints) = renumber {
+        let inputs = renumbering::Inputs {
+            constraints,
+            lineages: &lineages,
+            schema: &schemas.ours,
+            snapshots: [base, ours, theirs],
+            settings: &settings,
+            base_to_ours: &base_to_ours,
+            base_to_theirs: &base_to_theirs,
+        };
+        renumbering = inputs.plan(&mut plan)?;
+    }
+    let documents = |side: &Snapshot, schema: &Schema| {
+        let content =
+            |n: usize| Some((n, schema.table(&format!("{}_content", lineages[n].ours.as_ref()?.table.name))?));
+        let unkeyed = (0..lineages.len()).filter(|n| replaced.is_document(*n) && !replaced.keyed.contains(n));
+        let content: HashMap<_, _> = unkeyed.filter_map(content).map(|(n, table)| (n, table.clone())).collect();
+        moves::Documents { may_have_moved: !content.is_empty() && side.merge_of(base).is_some(), content }
+    };
+    let (here, there) = (documents(ours, &schemas.ours), documents(theirs, &schemas.theirs));
+    let mut moves = moves::extract(&lineages, (ours, base_to_ours, &here), (theirs, base_to_theirs, &there))?;
+    if !plan.renumbered.is_empty() {
+        moves.base_to_ours = renumbering.rewrite(&moves.base_to_ours).map_err(changeset)?.changes;
+    }
+    for (_, lineage) in lineages.iter().enumerate().filter(|(n, _)| replaced.is_document(*n) && moves.has(*n)) {
+        let reason = "a document has another rowid than in the merge base, as after an earlier merge (either \
+                      policy matches documents by their content, and gives new ones unused rowids)";
+        plan.schema_conflicts.push(tables::conflict(lineage, reason.into(), policy));
+    }
+    let sides = rows::Sides {
+        schemas: &schemas,
+        lineages: &lineages,
+        decisions: &decisions,
+        moves: &moves,
+        whole: &whole,
+        replaced: &replaced,
+        renumber,
+    };
+    rows::plan(&sides, &mut plan).map_err(changeset)?;
+    settings.numbers(&mut plan);
+    settings.counters(&lineages, &decisions, &mut plan);
+    Ok(plan)
+}
+
+fn encoding(snapshot: &Snapshot) -> Result<Encoding, MergeError> {
+    let version = snapshot.version();
+    let database = Database::open(snapshot).map_err(|source| HistoryError::Schema { version, source })?;
+    Ok(database.map(|database| database.header().encoding).unwrap_or_default())
+}

@@ -1,0 +1,441 @@
+//! Detects keyless rows whose rowids have changed. VACUUM and table rebuilds renumber such rows,
+//! which a diff by rowid shows as unrelated deletes, updates and inserts.
+//!
+//! ```text
+//! rowid   ancestor   side     difference             interpretation
+//!   3        -       "c"      INSERT "c"
+//!   4       "c"      "d"      UPDATE "c" to "d"      the row at 4 is at 3 there
+//!   5       "d"      "new"    UPDATE "d" to "new"    the row at 5 is at 4 there, INSERT "new"
+//! ```
+//!
+//! A row that has both moved and changed is recognized if it follows the same moved row as before
+//! and at least half of its columns are unchanged.
+//!
+//! A merge also renumbers full-text documents. An application may choose their rowids, so they
+//! count as moved only on a side that has received the ancestor through a merge. Such a move is
+//! reported as a conflict.
+//!
+//! If both sides changed such a table, their changes are expressed in the ancestor's rowids, and
+//! new rows get unused rowids. The merged changes are then translated to the rowids of the side
+//! that they are applied to.
+
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+
+use maniac_base::Value;
+use maniac_changeset::{
+    Change, ChangesetError, Field, Item, Op, Reader, Record, TableHeader, Target, Writer, push_value,
+};
+use maniac_history::HistoryError;
+use maniac_sqlite_format::{
+    Database, FormatError, KeyForm, RecordFields, RowLayout, Selection, Table, TableKind, full_payload,
+};
+use maniac_store::Snapshot;
+
+use super::lineages::{Lineage, SideTable};
+
+/// Identifies a set of rows: the index of a lineage, and true for the rows with NULL in their key.
+pub type Part = (usize, bool);
+
+/// Maps the ancestor's rowids to the current ones.
+type Moved = HashMap<i64, i64>;
+
+/// The rowid changes (moves) of both sides, and each side's changes without those moves.
+pub struct Moves {
+    pub base_to_ours: Vec<u8>,
+    pub base_to_theirs: Vec<u8>,
+    /// Has an entry for each table in which at least one side has moved rows.
+    ours: HashMap<Part, Moved>,
+    theirs: HashMap<Part, Moved>,
+    /// The first rowid above all that are in use.
+    free: HashMap<Part, i64>,
+}
+
+/// The side whose rows a changeset will be applied to.
+#[derive(Clone, Copy)]
+pub enum AppliedTo {
+    Ours,
+    Theirs,
+}
+
+/// One side of the merge.
+struct Side<'m> {
+    snapshot: &'m Snapshot,
+    changeset: Vec<u8>,
+    present: fn(&Lineage) -> Option<&SideTable>,
+    documents: &'m Documents,
+}
+
+/// The full-text tables of one side whose documents are identified only by their rowids.
+pub struct Documents {
+    /// The shadow table that stores the documents, by the index of the lineage.
+    pub content: HashMap<usize, Arc<Table>>,
+    /// True if the side has received the ancestor through a merge.
+    pub may_have_moved: bool,
+}
+
+/// Maps rowids to records that do not include the rowid.
+type Rows = BTreeMap<i64, Vec<u8>>;
+
+/// Changes of one table by rowid.
+type Changes<'c> = BTreeMap<i64, Change<'c>>;
+
+/// A side's changes to a table, separated from its moves. The records do not include the rowid.
+#[derive(Default)]
+struct Edits {
+    moved: Moved,
+    columns: usize,
+    updates: Vec<(i64, Vec<u8>, Vec<u8>)>,
+    deletes: Vec<(i64, Vec<u8>)>,
+    inserts: Rows,
+}
+
+/// Takes the moves out of both sides' changes.
+pub fn extract(
+    lineages: &[Lineage],
+    (ours, base_to_ours, our_documents): (&Snapshot, Vec<u8>, &Documents),
+    (theirs, base_to_theirs, their_documents): (&Snapshot, Vec<u8>, &Documents),
+) -> Result<Moves, HistoryError> {
+    let here = Side {
+        snapshot: ours,
+        changeset: base_to_ours,
+        present: |lineage| lineage.ours.as_ref(),
+        documents: our_documents,
+    };
+    let there = Side {
+        snapshot: theirs,
+        changeset: base_to_theirs,
+        present: |lineage| lineage.theirs.as_ref(),
+        documents: their_documents,
+    };
+    let (mut moved_here, mut moved_there, mut free) = (HashMap::new(), HashMap::new(), HashMap::new());
+    let (mut our_parts, mut their_parts) = (HashMap::new(), HashMap::new());
+    let changed_there = there.changes(lineages)?;
+    for (part, our_changes) in here.changes(lineages)? {
+        let (lineage, Some(their_changes)) = (&lineages[part.0], changed_there.get(&part)) else { continue };
+        if !can_move(&our_changes) && !can_move(their_changes) {
+            continue;
+        }
+        let (mut one, mut other) = (
+            here.separate_moves(lineages, part.0, &our_changes)?,
+            there.separate_moves(lineages, part.0, their_changes)?,
+        );
+        if one.moved.is_empty() && other.moved.is_empty() {
+            continue;
+        }
+        let known = our_changes.keys().chain(their_changes.keys()).copied().max();
+        let last =
+            known.max(here.last_rowid(lineages, part.0)?).max(there.last_rowid(lineages, part.0)?).unwrap_or_default();
+        let count = i64::try_from(our_changes.len() + their_changes.len()).unwrap_or(i64::MAX);
+        if last.checked_add(count).and_then(|last| last.checked_add(count)).is_none() {
+            continue;
+        }
+        if here.names(lineage) == there.names(lineage) {
+            // Equal rows that both sides inserted under the same rowid are one row.
+            one.inserts.retain(|rowid, row| match other.inserts.get(rowid) == Some(row) {
+                true => other.inserts.remove(rowid).is_none(),
+                false => true,
+            });
+        }
+        let mut next = last + 1;
+        our_parts.insert(part, one.encode(&mut next));
+        their_parts.insert(part, other.encode(&mut next));
+        moved_here.insert(part, one.moved);
+        moved_there.insert(part, other.moved);
+        free.insert(part, next);
+    }
+    drop(changed_there);
+    Ok(Moves {
+        base_to_ours: here.rewritten(lineages, &our_parts)?,
+        base_to_theirs: there.rewritten(lineages, &their_parts)?,
+        ours: moved_here,
+        theirs: moved_there,
+        free,
+    })
+}
+
+impl Moves {
+    /// Returns true if either side has moved rows of a lineage.
+    pub fn has(&self, lineage: usize) -> bool {
+        self.ours.contains_key(&(lineage, false))
+    }
+
+    /// Translates a changeset from the ancestor's rowids to those of the side `of`. `names` maps
+    /// its table names to parts. With `reinserts`, inserted rows get unused rowids.
+    pub fn renumbered(
+        &self,
+        changeset: Vec<u8>,
+        of: AppliedTo,
+        names: &HashMap<&str, Part>,
+        reinserts: bool,
+    ) -> Result<Vec<u8>, ChangesetError> {
+        let moved = match of {
+            AppliedTo::Ours => &self.ours,
+            AppliedTo::Theirs => &self.theirs,
+        };
+        if moved.is_empty() {
+            return Ok(changeset);
+        }
+        let (mut out, mut free) = (Writer::new(), self.free.clone());
+        let mut at = None;
+        for item in Reader::new(&changeset) {
+            match item? {
+                Item::Table(header) => {
+                    at = names.get(header.name).and_then(|part| Some((part, moved.get(part)?)));
+                    out.table(&header);
+                }
+                Item::Change(change) => match (at, rowid(&change)) {
+                    (Some((part, _)), _) if change.op == Op::Insert && reinserts => {
+                        let next = free.entry(*part).or_default();
+                        let record = with_rowid(*next, change.keyed());
+                        *next += 1;
+                        out.whole_row(Op::Insert, &record);
+                    }
+                    (Some((_, moved)), Some(before)) if change.op != Op::Insert && moved.contains_key(&before) => {
+                        let old = with_rowid(moved[&before], change.keyed());
+                        let old = Record::parse(&old, change.keyed().fields().count()).ok();
+                        out.change(&Change { old, ..change });
+                    }
+                    _ => out.change(&change),
+                },
+            }
+        }
+        Ok(out.take())
+    }
+}
+
+fn rowid(change: &Change<'_>) -> Option<i64> {
+    change.keyed().values().next().flatten().and_then(|value| value.as_integer())
+}
+
+/// Returns the record with its leading rowid replaced.
+fn with_rowid(rowid: i64, record: Record<'_>) -> Vec<u8> {
+    record_of(rowid, &content(record.fields()))
+}
+
+fn record_of(rowid: i64, content: &[u8]) -> Vec<u8> {
+    let mut record = Vec::with_capacity(content.len() + 9);
+    push_value(&mut record, &Value::Integer(rowid));
+    record.extend_from_slice(content);
+    record
+}
+
+/// Returns the encoded fields after the rowid.
+fn content<'c>(fields: impl Iterator<Item = Field<'c>>) -> Vec<u8> {
+    fields.skip(1).flat_map(|field| field.bytes()).copied().collect()
+}
+
+/// Returns true if the changes have both old and new row images, as any move does.
+fn can_move(changes: &Changes<'_>) -> bool {
+    changes.values().any(|change| change.old.is_some()) && changes.values().any(|change| change.new.is_some())
+}
+
+/// Pairs the rows of `before` and `after` that have identical contents.
+fn moves(before: &Rows, after: &Rows) -> Moved {
+    let mut rowids: HashMap<&[u8], VecDeque<i64>> = HashMap::new();
+    before.iter().for_each(|(rowid, row)| rowids.entry(row).or_default().push_back(*rowid));
+    let mut from = |row: &[u8]| rowids.get_mut(row).and_then(VecDeque::pop_front);
+    after.iter().filter_map(|(rowid, row)| Some((from(row)?, *rowid))).collect()
+}
+
+/// Adds the rows that have moved and changed.
+fn add_changed(moved: &mut Moved, before: &Rows, after: &Rows, columns: usize) {
+    let (mut left, mut neighbour) = (HashMap::<_, VecDeque<i64>>::new(), None);
+    let taken: HashSet<i64> = moved.values().copied().collect();
+    for rowid in after.keys() {
+        match taken.contains(rowid) {
+            true => neighbour = Some(*rowid),
+            false => left.entry(neighbour).or_default().push_back(*rowid),
+        }
+    }
+    neighbour = None;
+    for (rowid, row) in before {
+        if let Some(now) = moved.get(rowid) {
+            neighbour = Some(*now);
+            continue;
+        }
+        let Some(candidates) = left.get_mut(&neighbour) else { continue };
+        if let Some(at) = candidates.iter().position(|candidate| alike(row, &after[candidate], columns)) {
+            moved.insert(*rowid, candidates[at]);
+            candidates.drain(..=at);
+        }
+    }
+}
+
+fn alike(one: &[u8], other: &[u8], columns: usize) -> bool {
+    let (Ok(one), Ok(other)) = (Record::parse(one, columns), Record::parse(other, columns)) else { return false };
+    one.fields().zip(other.fields()).filter(|(one, other)| one == other).count() * 2 >= columns
+}
+
+impl Edits {
+    /// Encodes the changes. Inserted rows get rowids from `next` on.
+    fn encode(&self, next: &mut i64) -> Vec<u8> {
+        let mut out = Writer::new();
+        self.deletes.iter().for_each(|(rowid, row)| out.whole_row(Op::Delete, &record_of(*rowid, row)));
+        let mut key = vec![0; self.columns + 1];
+        key[0] = 1;
+        let header = TableHeader { name: "", key: &key };
+        for (rowid, old, new) in &self.updates {
+            let (old, new) = (record_of(*rowid, old), record_of(*rowid, new));
+            if let (Ok(old), Ok(new)) = (Record::parse(&old, key.len()), Record::parse(&new, key.len())) {
+                out.update(&header, old, new);
+            }
+        }
+        for row in self.inserts.values() {
+            out.whole_row(Op::Insert, &record_of(*next, row));
+            *next += 1;
+        }
+        out.take()
+    }
+}
+
+impl Side<'_> {
+    fn corrupt(&self, source: ChangesetError) -> HistoryError {
+        HistoryError::Changeset { version: self.snapshot.version(), source }
+    }
+
+    fn unreadable(&self, source: FormatError) -> HistoryError {
+        HistoryError::Schema { version: self.snapshot.version(), source }
+    }
+
+    fn table<'l>(&self, lineage: &'l Lineage) -> Option<&'l Table> {
+        (self.present)(lineage).map(|present| &*present.table)
+    }
+
+    /// Returns the table that stores the rows of a lineage.
+    fn storage<'l>(&'l self, lineages: &'l [Lineage], n: usize) -> Option<&'l Table> {
+        self.documents.content.get(&n).map(|content| &**content).or_else(|| self.table(&lineages[n]))
+    }
+
+    fn names<'l>(&self, lineage: &'l Lineage) -> Vec<&'l str> {
+        let columns = self.table(lineage).into_iter().flat_map(|table| table.changeset_columns());
+        columns.map(|(_, column)| column.name.as_str()).collect()
+    }
+
+    /// Returns the part that a header refers to, if its rows are identified only by their rowids.
+    fn part(&self, lineages: &[Lineage], header: &TableHeader<'_>) -> Option<Part> {
+        let target = Target::of(header);
+        let named =
+            |lineage: &Lineage| self.table(lineage).is_some_and(|table| table.name.eq_ignore_ascii_case(target.table));
+        let n = lineages.iter().position(named)?;
+        let table = self.table(&lineages[n])?;
+        let by_rowid = target.null_key || table.key_form() == KeyForm::Rowid;
+        let is_known = (self.present)(&lineages[n]).is_some_and(|present| present.columns.is_some());
+        let is_movable = by_rowid && table.kind == TableKind::Ordinary || self.documents.content.contains_key(&n);
+        (is_movable && is_known).then_some((n, target.null_key))
+    }
+
+    fn changes(&self, lineages: &[Lineage]) -> Result<HashMap<Part, Changes<'_>>, HistoryError> {
+        let (mut found, mut at): (HashMap<Part, Changes<'_>>, _) = (HashMap::new(), None);
+        for item in Reader::new(&self.changeset) {
+            match (item.map_err(|source| self.corrupt(source))?, at) {
+                (Item::Table(header), _) => at = self.part(lineages, &header),
+                (Item::Change(change), Some(part)) => {
+                    let changes = found.entry(part).or_default();
+                    changes.extend(rowid(&change).map(|rowid| (rowid, change)));
+                }
+                (Item::Change(_), None) => {}
+            }
+        }
+        Ok(found)
+    }
+
+    fn last_rowid(&self, lineages: &[Lineage], n: usize) -> Result<Option<i64>, HistoryError> {
+        let Some(table) = self.storage(lineages, n) else { return Ok(None) };
+        let database = Database::open(self.snapshot).map_err(|source| self.unreadable(source))?;
+        let last = database.map(|database| database.last_rowid(table.root)).transpose();
+        last.map(Option::flatten).map_err(|source| self.unreadable(source))
+    }
+
+    fn separate_moves(&self, lineages: &[Lineage], n: usize, changes: &Changes<'_>) -> Result<Edits, HistoryError> {
+        let (mut before, mut after) = (Rows::new(), Rows::new());
+        let columns = self.names(&lineages[n]).len();
+        let now = self.rows(self.storage(lineages, n), changes).map_err(|source| self.unreadable(source))?;
+        for (&rowid, change) in changes {
+            let (mut old, mut new) = (change.old, change.new);
+            let row = now.get(&rowid).and_then(|row| Record::parse(row, columns + 1).ok());
+            if change.op == Op::Update {
+                // The columns that an update omits are taken from the current row.
+                new = row;
+                old = old.filter(|_| row.is_some());
+            }
+            let whole = |record: Record<'_>| {
+                let below = row.unwrap_or(record);
+                content(
+                    record.fields().zip(below.fields()).map(|(one, below)| if one.is_defined() { one } else { below }),
+                )
+            };
+            before.extend(old.map(|old| (rowid, whole(old))));
+            after.extend(new.map(|new| (rowid, whole(new))));
+        }
+        let may_have_moved = self.documents.may_have_moved || !self.documents.content.contains_key(&n);
+        let mut moved = if may_have_moved { moves(&before, &after) } else { Moved::new() };
+        if !moved.is_empty() {
+            add_changed(&mut moved, &before, &after, columns);
+        }
+        let taken: HashSet<i64> = moved.values().copied().collect();
+        let mut edits = Edits { columns, ..Edits::default() };
+        for (rowid, old) in before {
+            let at = moved.get(&rowid).copied();
+            let at = at.or_else(|| (!taken.contains(&rowid) && after.contains_key(&rowid)).then_some(rowid));
+            match at.and_then(|at| after.remove(&at)) {
+                Some(new) => edits.updates.extend((old != new).then_some((rowid, old, new))),
+                None => edits.deletes.push((rowid, old)),
+            }
+        }
+        edits.inserts = after;
+        edits.moved = moved;
+        Ok(edits)
+    }
+
+    /// Reads the current records of the updated rows, including their rowids.
+    fn rows(&self, table: Option<&Table>, changes: &Changes<'_>) -> Result<HashMap<i64, Vec<u8>>, FormatError> {
+        let mut rows = HashMap::new();
+        let (Some(table), Some(database)) = (table, Database::open(self.snapshot)?) else {
+            return Ok(rows);
+        };
+        let layout = RowLayout::new(table, database.header().encoding, Selection::Changeset);
+        let mut fields = RecordFields::default();
+        for &rowid in changes.iter().filter(|(_, change)| change.op == Op::Update).map(|(rowid, _)| rowid) {
+            let Some((page, index)) = database.seek(table.root, rowid)? else { continue };
+            let cell = page.cell(index)?;
+            let payload = full_payload(&database, &cell)?;
+            fields.parse(&payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
+            let mut record = Vec::new();
+            // The first column of a content table is the rowid.
+            if table.kind == TableKind::Ordinary {
+                push_value(&mut record, &Value::Integer(rowid));
+            }
+            layout.row(rowid, &payload, &fields).values().for_each(|value| push_value(&mut record, &value));
+            rows.insert(rowid, record);
+        }
+        Ok(rows)
+    }
+
+    /// Returns the changeset with the changes of `parts` replaced.
+    fn rewritten(self, lineages: &[Lineage], parts: &HashMap<Part, Vec<u8>>) -> Result<Vec<u8>, HistoryError> {
+        if parts.is_empty() {
+            return Ok(self.changeset);
+        }
+        let mut out = Vec::new();
+        let mut replaced = false;
+        for item in Reader::new(&self.changeset) {
+            let mut copied = Writer::new();
+            match item.map_err(|source| self.corrupt(source))? {
+                Item::Table(header) => {
+                    copied.table(&header);
+                    out.append(&mut copied.take());
+                    let changes = self.part(lineages, &header).and_then(|part| parts.get(&part));
+                    replaced = changes.is_some();
+                    out.extend(changes.into_iter().flatten());
+                }
+                Item::Change(change) if !replaced => {
+                    copied.change(&change);
+                    out.append(&mut copied.take());
+                }
+                Item::Change(_) => {}
+            }
+        }
+        Ok(out)
+    }
+}

@@ -1,0 +1,187 @@
+//! The result of planning a merge: statements, changesets and conflicts.
+
+use maniac_base::Value;
+use maniac_history::TableRow;
+
+/// The steps and the conflicts of a merge. "Ours" is the branch that is merged into, and "theirs"
+/// is the source branch.
+#[derive(Default)]
+pub struct MergePlan {
+    /// True if the source branch differs from the ancestor.
+    pub source_changed: bool,
+    /// The changeset that gives our rows their new ids. It is applied before `statements`.
+    pub renumbering: Vec<u8>,
+    /// The rows that `renumbering` moves.
+    pub renumbered: Vec<Renumbered>,
+    /// The statements that drop, rebuild and create tables, and drop other objects.
+    pub statements: Vec<Statement>,
+    /// The old and the new name of each table that the merge renames.
+    pub renamed: Vec<(String, String)>,
+    /// The indexes, views and triggers that must exist after the merge.
+    pub objects: Vec<SchemaObject>,
+    /// The unique indexes that only our side has. A violation counts as a conflict with the index,
+    /// as it would if their index were created after the rows are merged.
+    pub our_unique_indexes: Vec<String>,
+    /// Our schema objects that have SQL text, in the order of `sqlite_schema`.
+    pub ours: Vec<SchemaObject>,
+    /// Their schema objects that have SQL text, in the order of `sqlite_schema`.
+    pub theirs: Vec<SchemaObject>,
+    /// The schema objects that both sides changed incompatibly.
+    pub schema_conflicts: Vec<SchemaConflict>,
+    /// The tables whose rows may differ from the old values in the changesets. Either refilling
+    /// them may have converted values, or they have columns that the source dropped.
+    pub reshaped: Vec<String>,
+    /// The changeset of their changes that conflict with none of ours.
+    pub changes: Vec<u8>,
+    /// The changeset that resolves the row conflicts in their favour.
+    pub conflicting: Vec<u8>,
+    /// The changeset that replays our changes on the tables that are refilled with their rows. It
+    /// is applied after `changes`.
+    pub replayed: Vec<u8>,
+    /// The changeset that resolves the row conflicts of those refilled tables in our favour.
+    pub conflicting_replayed: Vec<u8>,
+    /// Their inserts into keyless tables whose rowids collide with ours. They get new rowids.
+    pub appended: Vec<u8>,
+    /// Like `appended`, for our inserts into the tables that are refilled with their rows.
+    pub appended_replayed: Vec<u8>,
+    /// The row conflicts, for reporting.
+    pub conflicts: Vec<RowConflict>,
+    /// The conflicts in which both sides inserted the same key.
+    pub collisions: Vec<KeyCollision>,
+    /// Tables whose merged definition is not the preferred side's, so that its constraints may
+    /// reject that side's rows.
+    pub redefined_by_loser: Vec<String>,
+    /// Changeset of shadow tables whose hidden rowids must be kept. It is keyed by those rowids.
+    pub by_hidden_rowid: Vec<u8>,
+    /// The header fields that only they changed, by pragma name.
+    pub numbers: Vec<(&'static str, i32)>,
+    /// Their values of the header fields that both sides changed.
+    pub conflicting_numbers: Vec<(&'static str, i32)>,
+    /// The final counter of each AUTOINCREMENT table, or `None` if it has no counter yet.
+    pub counters: Vec<(String, Option<i64>)>,
+    /// The steps for virtual tables, to run after all rows are merged.
+    pub indexes: Vec<Index>,
+    /// The virtual tables that can't be merged.
+    pub refusals: Vec<Refusal>,
+}
+
+/// Our row that gets a new id, because both sides inserted a row under its old one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Renumbered {
+    /// The name of the table on our side.
+    pub table: String,
+    /// The id that their row keeps.
+    pub old: i64,
+    /// The id of our row after the merge.
+    pub new: i64,
+}
+
+/// A step on the way to the merged schema.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Statement {
+    /// The SQL text to execute.
+    pub sql: String,
+    /// The type of the affected object: `table`, `index`, `view` or `trigger`.
+    pub kind: &'static str,
+    /// The name of the affected object.
+    pub name: String,
+    /// True if the statement copies rows, and so may violate a constraint.
+    pub fills: bool,
+    /// Equivalent statements to run if this one fails. SQLite cannot rename a table that a TEMP
+    /// table shadows.
+    pub otherwise: Vec<String>,
+}
+
+/// A table, index, view or trigger, as `sqlite_schema` lists it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SchemaObject {
+    /// The value of the column `type`.
+    pub kind: String,
+    /// The name of the object.
+    pub name: String,
+    /// The CREATE statement.
+    pub sql: String,
+}
+
+/// A table, index, view or trigger that both sides changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SchemaConflict {
+    /// The type of the object, as in `sqlite_schema`.
+    pub kind: String,
+    /// The name of the object.
+    pub name: String,
+    /// A description of the conflict for the user.
+    pub reason: String,
+    /// The CREATE statement in the ancestor, if the object exists there.
+    pub base: Option<String>,
+    /// The CREATE statement on our side, if the object exists there.
+    pub ours: Option<String>,
+    /// The CREATE statement on their side, if the object exists there.
+    pub theirs: Option<String>,
+    /// True if preferring one side would resolve the conflict.
+    pub is_resolvable: bool,
+    /// True if the plan resolves the conflict in favour of the preferred side.
+    pub resolved: bool,
+}
+
+/// A row that both sides changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowConflict {
+    /// Their change since the ancestor.
+    pub theirs: TableRow,
+    /// Our values of the differing columns as JSON, or `None` if we deleted the row.
+    pub ours: Option<String>,
+}
+
+/// A primary key under which both sides inserted different rows.
+#[derive(Clone, Debug)]
+pub struct KeyCollision {
+    /// The name of the table on our side.
+    pub our_table: String,
+    /// The name of the table on their side.
+    pub their_table: String,
+    /// The values of the key, in the order of the primary key's columns.
+    pub key: Vec<Value<'static>>,
+}
+
+impl MergePlan {
+    pub(super) fn push(&mut self, kind: &'static str, name: &str, sql: String) {
+        self.statements.push(Statement { sql, kind, name: name.to_owned(), fills: false, otherwise: Vec::new() });
+    }
+
+    /// Returns true if the plan has statements to run or schema objects to check.
+    pub fn changes_schema(&self) -> bool {
+        !self.statements.is_empty() || !self.objects.is_empty()
+    }
+}
+
+/// A step to run for a virtual table after all rows are in place.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Index {
+    /// The name of the virtual table.
+    pub table: String,
+    /// The action to take.
+    pub step: IndexStep,
+}
+
+/// The action that a virtual table needs after a merge or a changeset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IndexStep {
+    /// Rows are written through the virtual table, so its module must be loaded.
+    Write,
+    /// Settings of FTS5 have changed in its shadow table `_config`.
+    Configure,
+    /// The index is rebuilt from its external content table.
+    Rebuild,
+    /// The shadow tables were written directly, so the module's cache is stale.
+    Reread,
+}
+
+/// A virtual table that can't be merged, and why.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// The name of the virtual table.
+    pub table: String,
+    /// The cause and the workaround, for the user.
+    pub reason: String,
+}

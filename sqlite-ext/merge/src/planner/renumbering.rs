@@ -1,0 +1,323 @@
+//! Keeps both rows where both sides inserted under one automatic id, by giving ours a new id.
+//!
+//! The new id reaches every column that refers to the old one. Such values occur only in rows that
+//! our side has written, so it suffices to rewrite our changeset.
+
+use std::collections::{BTreeMap, HashMap};
+
+use maniac_base::Value;
+use maniac_changeset::{Change, ChangesetError, Op, Record, TableHeader, Target, Writer, push_value};
+use maniac_history::HistoryError;
+use maniac_sqlite_format::{Database, Schema, Table};
+use maniac_store::Snapshot;
+
+use super::lineages::Lineage;
+use super::plan::{Index, IndexStep, MergePlan, Renumbered};
+use super::scan::each;
+use super::settings;
+use super::virtual_tables::{Content, mentions, virtual_tables};
+
+/// One column of a foreign key. All names are in lower case.
+pub struct Reference {
+    /// The referring table and column.
+    pub child: (String, String),
+    /// The referenced table and column.
+    pub parent: (String, String),
+}
+
+/// The constraints of a branch that renumbering depends on.
+#[derive(Default)]
+pub struct Constraints {
+    /// The columns of all foreign keys.
+    pub foreign_keys: Vec<Reference>,
+    /// The table and the columns of each unique index.
+    pub unique_keys: Vec<(String, Vec<String>)>,
+}
+
+impl Constraints {
+    /// Returns true if a unique index of `table` would not allow a second copy of `row`.
+    fn is_unique(&self, table: &Table, row: Record<'_>) -> bool {
+        let columns = table.changeset_columns().zip(row.fields());
+        let nulls = Vec::from_iter(
+            columns.filter(|(_, field)| field.is_null()).map(|((_, column), _)| column.name.to_ascii_lowercase()),
+        );
+        let mut keys = self.unique_keys.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&table.name));
+        keys.any(|(_, key)| !key.iter().any(|column| nulls.contains(column)))
+    }
+
+    /// Returns true if both sides' equal new rows are separate rows, in a table without a key.
+    pub(super) fn keeps_equal_rows(&self, lineage: &Lineage) -> bool {
+        let is_inherited = [&lineage.ours, &lineage.theirs]
+            .iter()
+            .all(|side| side.as_ref().is_some_and(|side| side.columns.is_some()));
+        is_inherited
+            && !lineage.is_virtual()
+            && !lineage.is_shadow()
+            && !self.unique_keys.iter().any(|(name, _)| lineage.lowercase_name().as_ref() == Some(name))
+    }
+
+    /// Returns a column, and all columns that refer to it through any number of foreign keys.
+    fn referring(&self, column: (String, String)) -> Vec<(String, String)> {
+        let (mut columns, mut next) = (vec![column], 0);
+        while let Some(parent) = columns.get(next).cloned() {
+            for key in self.foreign_keys.iter().filter(|key| key.parent == parent) {
+                columns.extend((!columns.contains(&key.child)).then(|| key.child.clone()));
+            }
+            next += 1;
+        }
+        columns
+    }
+}
+
+/// The name under which the rowid of a virtual table is mapped.
+const ROWID: &str = "rowid";
+
+type Ids = BTreeMap<i64, i64>;
+
+/// The new ids of the values in certain columns.
+#[derive(Default)]
+pub struct Renumbering {
+    /// By lower-case table name.
+    columns: HashMap<String, Vec<(Position, Ids)>>,
+}
+
+/// A field of a record. Columns count from the end, because a record may begin with the rowid.
+#[derive(Clone, Copy)]
+enum Position {
+    First,
+    FromEnd(usize),
+}
+
+/// The result of [`Renumbering::rewrite`].
+pub struct Rewritten {
+    /// The changeset as it would be if the new ids had been used from the start.
+    pub changes: Vec<u8>,
+    /// The changeset from the result of the original to the result of `changes`.
+    pub correction: Vec<u8>,
+}
+
+impl Renumbering {
+    /// Returns a record with the new ids, or `None` if it has no old one.
+    fn record(&self, header: &TableHeader<'_>, record: Record<'_>) -> Option<Vec<u8>> {
+        let columns = self.columns.get(&Target::of(header).table.to_ascii_lowercase())?;
+        let mut out = Vec::new();
+        for (n, field) in record.fields().enumerate() {
+            let is_here = |position| match position {
+                Position::First => n == 0,
+                Position::FromEnd(count) => n + count + 1 == header.columns(),
+            };
+            let mut ids = columns.iter().filter(|(position, _)| is_here(*position));
+            match ids.find_map(|(_, ids)| new_id(ids, &field.value()?)) {
+                Some(value) => push_value(&mut out, &value),
+                None => out.extend(field.bytes()),
+            }
+        }
+        (out != record.bytes()).then_some(out)
+    }
+
+    pub fn rewrite(&self, changeset: &[u8]) -> Result<Rewritten, ChangesetError> {
+        let (mut changes, mut correction, mut table) = (Writer::new(), Writer::new(), None);
+        each(changeset, &mut |header, change| {
+            if table.replace(header) != Some(header) {
+                changes.table(&header);
+            }
+            let Some((written, bytes)) = change.new.and_then(|new| Some((new, self.record(&header, new)?))) else {
+                return changes.change(&change);
+            };
+            let new = Record::parse(&bytes, header.columns()).expect("only values were replaced");
+            changes.change(&Change { new: Some(new), ..change });
+            correction.table(&header);
+            match change.old {
+                Some(old) => {
+                    let fields = old.fields().zip(written.fields()).enumerate();
+                    let now = fields.flat_map(|(n, (key, value))| if header.is_key(n) { key } else { value }.bytes());
+                    let now: Vec<u8> = now.copied().collect();
+                    let now = Record::parse(&now, header.columns()).expect("the fields of two records");
+                    correction.change(&Change { old: Some(now), new: Some(new), ..change });
+                }
+                None => {
+                    correction.whole_row(Op::Delete, written.bytes());
+                    correction.whole_row(Op::Insert, new.bytes());
+                }
+            }
+        })?;
+        Ok(Rewritten { changes: changes.take(), correction: correction.take() })
+    }
+}
+
+/// Returns the new value of a reference, in the storage class that its column has given it.
+fn new_id(ids: &Ids, value: &Value<'_>) -> Option<Value<'static>> {
+    match value {
+        Value::Integer(id) => ids.get(id).map(|new| Value::Integer(*new)),
+        Value::Real(id) if id.fract() == 0.0 => ids.get(&(*id as i64)).map(|new| Value::Real(*new as f64)),
+        Value::Text(_) => {
+            ids.get(&value.as_str()?.parse().ok()?).map(|new| Value::Text(new.to_string().into_bytes().into()))
+        }
+        _ => None,
+    }
+}
+
+pub struct Inputs<'i> {
+    pub constraints: &'i Constraints,
+    pub lineages: &'i [Lineage],
+    /// Our schema.
+    pub schema: &'i Schema,
+    /// The base, our side and their side.
+    pub snapshots: [&'i Snapshot; 3],
+    pub settings: &'i settings::Sides,
+    pub base_to_ours: &'i [u8],
+    pub base_to_theirs: &'i [u8],
+}
+
+/// The rows that both sides inserted into a table under the same ids.
+struct Collisions<'i> {
+    table: &'i Table,
+    /// True if both sides have created the table.
+    is_new: bool,
+    last_id: i64,
+    /// The id, our row with its header, and their row.
+    rows: Vec<(i64, (TableHeader<'i>, Record<'i>), Record<'i>)>,
+    ids: Ids,
+}
+
+impl<'i> Inputs<'i> {
+    /// Chooses the new ids, and adds them to the plan.
+    pub fn plan(&self, plan: &mut MergePlan) -> Result<Renumbering, HistoryError> {
+        let mut tables = Vec::new();
+        for lineage in self.lineages {
+            tables.extend(self.collisions(lineage)?);
+        }
+        // Rows that are equal may differ once their parents have been renumbered.
+        let mut renumbering = Renumbering::default();
+        loop {
+            let before = plan.renumbered.len();
+            for Collisions { table, is_new, last_id, rows, ids } in &mut tables {
+                rows.retain(|(old, (header, ours), theirs)| {
+                    // Equal rows in a table that both sides created are the initial rows of one
+                    // migration.
+                    let is_same = (*is_new || self.constraints.is_unique(table, *ours))
+                        && ours == theirs
+                        && renumbering.record(header, *ours).is_none();
+                    let Some(new) = last_id.checked_add(1).filter(|_| !is_same) else { return true };
+                    *last_id = new;
+                    ids.insert(*old, new);
+                    plan.renumbered.push(Renumbered { table: table.name.clone(), old: *old, new });
+                    false
+                });
+            }
+            if plan.renumbered.len() == before {
+                break;
+            }
+            renumbering = self.propagate(&tables);
+        }
+        plan.renumbering = renumbering.rewrite(self.base_to_ours).map_err(|source| self.unreadable(source))?.correction;
+        for index in virtual_tables(self.schema).into_values() {
+            if let Content::External { table, .. } = &index.content
+                && renumbering.columns.contains_key(&table.to_ascii_lowercase())
+            {
+                plan.indexes.push(Index { table: index.table.name.clone(), step: IndexStep::Rebuild });
+            }
+        }
+        Ok(renumbering)
+    }
+
+    fn unreadable(&self, source: ChangesetError) -> HistoryError {
+        HistoryError::Changeset { version: self.snapshots[1].version(), source }
+    }
+
+    fn collisions(&self, lineage: &'i Lineage) -> Result<Option<Collisions<'i>>, HistoryError> {
+        let (Some(ours), Some(theirs)) = (&lineage.ours, &lineage.theirs) else { return Ok(None) };
+        let (Some(id), Some(_)) = (id_column(&ours.table), theirs.table.rowid_alias) else { return Ok(None) };
+        let is_recreated = lineage.base.is_some() && (ours.columns.is_none() || theirs.columns.is_none());
+        // An id that refers to another table's id was not assigned automatically.
+        if is_recreated || lineage.is_shadow() || self.constraints.foreign_keys.iter().any(|key| key.child == id) {
+            return Ok(None);
+        }
+        // A generated column cannot be given the new id.
+        let is_generated = |(table, name): &(String, String)| {
+            self.schema.table(table).is_some_and(|table| {
+                !table.changeset_columns().any(|(_, column)| column.name.eq_ignore_ascii_case(name))
+            })
+        };
+        if self.constraints.referring(id).iter().any(is_generated) {
+            return Ok(None);
+        }
+        let their_rows = self.inserts(self.base_to_theirs, &theirs.table)?;
+        let rows = self.inserts(self.base_to_ours, &ours.table)?.into_iter();
+        let rows: Vec<_> = rows.filter_map(|(id, row)| Some((id, row, their_rows.get(&id)?.1))).collect();
+        if rows.is_empty() {
+            return Ok(None);
+        }
+        let mut last_id = 0;
+        for (table, snapshot) in
+            [lineage.base.as_ref(), Some(&ours.table), Some(&theirs.table)].into_iter().zip(self.snapshots)
+        {
+            let Some(table) = table.filter(|table| !table.without_rowid) else { continue };
+            let last = Database::open(snapshot).and_then(|db| db.map_or(Ok(None), |db| db.last_rowid(table.root)));
+            let last = last.map_err(|source| HistoryError::Schema { version: snapshot.version(), source })?;
+            last_id = last_id.max(last.max(self.settings.max_counter(&table.name)).unwrap_or(0));
+        }
+        Ok(Some(Collisions { table: &ours.table, is_new: lineage.base.is_none(), last_id, rows, ids: Ids::new() }))
+    }
+
+    /// Returns the rows that a changeset inserts into a table, by their ids.
+    fn inserts(
+        &self,
+        changeset: &'i [u8],
+        table: &Table,
+    ) -> Result<BTreeMap<i64, (TableHeader<'i>, Record<'i>)>, HistoryError> {
+        let mut rows = BTreeMap::new();
+        let read = each(changeset, &mut |header, change| {
+            if change.op == Op::Insert && header.name == table.name {
+                let mut key = change.keyed().values().enumerate().filter(|(n, _)| header.is_key(*n));
+                rows.extend(key.find_map(|(_, id)| id?.as_integer()).map(|id| (id, (header, change.keyed()))));
+            }
+        });
+        read.map(|()| rows).map_err(|source| self.unreadable(source))
+    }
+
+    /// Applies each table's new ids to its id column, and to all columns that refer to that.
+    fn propagate(&self, tables: &[Collisions<'_>]) -> Renumbering {
+        let (mut renumbering, indexes) = (Renumbering::default(), virtual_tables(self.schema));
+        for Collisions { table, ids, .. } in tables.iter().filter(|table| !table.ids.is_empty()) {
+            let mut pending = id_column(table).map_or_else(Vec::new, |id| self.constraints.referring(id));
+            while let Some(column) = pending.pop() {
+                let Some(table) = self.schema.table(&column.0) else { continue };
+                if id_column(table).as_ref() == Some(&column) {
+                    pending.extend(
+                        indexes
+                            .keys()
+                            .filter(|index| self.feeds(table, index))
+                            .map(|index| (index.clone(), ROWID.into())),
+                    );
+                }
+                let names = Vec::from_iter(table.changeset_columns().map(|(_, column)| &column.name));
+                let from_end = names.iter().rev().position(|name| name.eq_ignore_ascii_case(&column.1));
+                let position =
+                    from_end.map(Position::FromEnd).or(indexes.contains_key(&column.0).then_some(Position::First));
+                renumbering
+                    .columns
+                    .entry(column.0)
+                    .or_default()
+                    .extend(position.map(|position| (position, ids.clone())));
+            }
+        }
+        renumbering
+    }
+
+    /// Returns true if a trigger on `table` writes to a virtual table, whose rowids are then
+    /// assumed to be the table's ids.
+    fn feeds(&self, table: &Table, index: &str) -> bool {
+        let mut triggers = self
+            .schema
+            .rows
+            .iter()
+            .filter(|row| row.kind == "trigger" && row.table_name.eq_ignore_ascii_case(&table.name));
+        triggers.any(|row| row.sql.as_deref().is_some_and(|sql| mentions(sql, index)))
+    }
+}
+
+/// Returns the lower-case names of a table and of its INTEGER PRIMARY KEY.
+fn id_column(table: &Table) -> Option<(String, String)> {
+    Some((table.name.to_ascii_lowercase(), table.columns[table.rowid_alias?].name.to_ascii_lowercase()))
+}

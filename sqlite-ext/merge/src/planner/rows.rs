@@ -1,0 +1,343 @@
+//! The three-way merge of rows, in the column layout of the merged tables.
+
+use std::collections::{HashMap, HashSet};
+
+use maniac_changeset::{Change, ChangesetError, Field, Op, Record, TableHeader, Target};
+use maniac_history::{TableRow, columns, row};
+use maniac_sqlite_format::Table;
+
+use super::key::normalized_key;
+use super::lineages::{Lineage, Schemas};
+use super::moves::{AppliedTo, Moves, Part};
+use super::plan::{KeyCollision, MergePlan, RowConflict};
+use super::renumbering::Constraints;
+use super::scan::each;
+use super::shape::{ChangeWriter, Shape, Step, bytes, take};
+use super::tables::{Decision, RowsFrom, is_virtual};
+use super::virtual_tables::Replacements;
+
+pub struct Sides<'m> {
+    pub schemas: &'m Schemas,
+    pub lineages: &'m [Lineage],
+    pub decisions: &'m [Decision],
+    /// The changes of both sides since the ancestor.
+    pub moves: &'m Moves,
+    /// Inserts of all their rows, for the tables that are refilled from their side.
+    pub whole: &'m [u8],
+    pub replaced: &'m Replacements,
+    /// Present if rows that collide under an id are both kept.
+    pub renumber: Option<&'m Constraints>,
+}
+
+/// Identifies a row by its normalized key in the merged table.
+type RowKey = (Part, Vec<u8>);
+/// The changes by row. A row has one change, or a DELETE and an INSERT if its key was replaced by
+/// an equivalent one, such as 'a' by 'A' under NOCASE.
+type Keyed<'c> = HashMap<RowKey, Vec<(TableHeader<'c>, Change<'c>)>>;
+
+fn overlaid<'c>(below: &[Field<'c>], above: &[Field<'c>]) -> Vec<Field<'c>> {
+    below.iter().zip(above).map(|(below, above)| if above.is_defined() { *above } else { *below }).collect()
+}
+
+fn collision(ours: &TableHeader<'_>, (theirs, insert): &(TableHeader<'_>, Change<'_>)) -> KeyCollision {
+    let mut key: Vec<_> =
+        theirs.key.iter().zip(insert.keyed().values()).filter(|(position, _)| **position != 0).collect();
+    key.sort_by_key(|(position, _)| **position);
+    let key = key.into_iter().map(|(_, value)| value.unwrap_or_default().into_owned()).collect();
+    KeyCollision { our_table: ours.name.to_owned(), their_table: theirs.name.to_owned(), key }
+}
+
+/// Adds the row changes and the row conflicts to the plan.
+pub fn plan(sides: &Sides<'_>, plan: &mut MergePlan) -> Result<(), ChangesetError> {
+    Rows::new(sides).plan(plan)
+}
+
+struct Rows<'m> {
+    sides: &'m Sides<'m>,
+    shapes: HashMap<Part, Shape>,
+    ours_by_name: HashMap<String, usize>,
+    theirs_by_name: HashMap<String, usize>,
+}
+
+/// The changesets and conflicts collected so far.
+#[derive(Default)]
+struct MergedRows {
+    changes: ChangeWriter,
+    conflicting: ChangeWriter,
+    appended: ChangeWriter,
+    conflicts: Vec<RowConflict>,
+    collisions: Vec<KeyCollision>,
+    /// The keys of rows that both sides added.
+    added_twice: HashSet<Vec<u8>>,
+}
+
+impl MergedRows {
+    /// Returns true if two full-text documents that the sides inserted under one rowid are the same
+    /// document, because that rowid is the key of another table.
+    fn same_row(&self, part: Part, shape: &Shape, replaced: &Replacements, new: &[Field<'_>]) -> bool {
+        let id = normalized_key(&shape.header(), new, None);
+        replaced.keyed.contains(&part.0) || replaced.is_document(part.0) && self.added_twice.contains(&id)
+    }
+}
+
+impl<'m> Rows<'m> {
+    fn new(sides: &'m Sides<'m>) -> Rows<'m> {
+        let mut rows =
+            Rows { sides, shapes: HashMap::new(), ours_by_name: HashMap::new(), theirs_by_name: HashMap::new() };
+        for (n, (lineage, decision)) in sides.lineages.iter().zip(sides.decisions).enumerate() {
+            let Some(merged) = &decision.merged else { continue };
+            let table = &merged.table;
+            if !(table.is_tracked() || is_virtual(table) && !table.columns.is_empty()) {
+                continue;
+            }
+            for null_key in [false, true] {
+                rows.shapes.insert((n, null_key), Shape::new(merged, lineage, null_key));
+            }
+            let name = |table: &Table| (table.name.to_ascii_lowercase(), n);
+            rows.ours_by_name.extend(lineage.ours.as_ref().map(|present| name(&present.table)));
+            rows.theirs_by_name.extend(lineage.theirs.as_ref().map(|present| name(&present.table)));
+        }
+        rows
+    }
+
+    /// Returns the set of rows (`Part`) that a side's table header refers to, and its layout.
+    fn part(&self, by_name: &HashMap<String, usize>, header: &TableHeader<'_>) -> Option<(Part, &Shape)> {
+        let target = Target::of(header);
+        let part = (*by_name.get(&target.table.to_ascii_lowercase())?, target.null_key);
+        self.shapes.get(&part).map(|shape| (part, shape))
+    }
+
+    fn rows_from(&self, part: Part) -> RowsFrom {
+        self.sides.decisions.get(part.0).map_or(RowsFrom::Ours, |decision| decision.rows)
+    }
+
+    fn ours(&self) -> Result<Keyed<'m>, ChangesetError> {
+        let mut keyed: Keyed<'m> = HashMap::new();
+        each(&self.sides.moves.base_to_ours, &mut |header, change| {
+            let Some((part, shape)) = self.part(&self.ours_by_name, &header) else { return };
+            if matches!(self.rows_from(part), RowsFrom::Both | RowsFrom::TheirsAndOurs) {
+                let key = (part, shape.key_of(&shape.ours, &change));
+                keyed.entry(key).or_default().push((header, change));
+            }
+        })?;
+        Ok(keyed)
+    }
+
+    /// Returns the tables that keep a column which they dropped, or are refilled with their rows
+    /// before our changes are replayed. See `MergePlan::reshaped`.
+    fn reshaped_tables(&self) -> impl Iterator<Item = String> {
+        let report = |(lineage, decision): (&Lineage, &'m Decision)| {
+            let (merged, ours) = (decision.merged.as_ref()?, lineage.ours.as_ref()?.columns.as_ref()?);
+            let mut both = merged.from_ours.iter().zip(&merged.from_theirs);
+            let dropped = both.any(|(here, there)| there.is_none() && here.is_some_and(|here| ours[here].is_some()));
+            let not_whole = match decision.rows {
+                RowsFrom::Both => dropped,
+                RowsFrom::TheirsAndOurs => true,
+                RowsFrom::Ours | RowsFrom::Theirs | RowsFrom::Changes => false,
+            };
+            not_whole.then(|| merged.table.name.clone())
+        };
+        self.sides.lineages.iter().zip(self.sides.decisions).filter_map(report)
+    }
+
+    fn plan(&self, plan: &mut MergePlan) -> Result<(), ChangesetError> {
+        let ours = self.ours()?;
+        plan.reshaped.extend(self.reshaped_tables());
+        let (mut output, mut replayed) = (MergedRows::default(), MergedRows::default());
+        // The rows that both sides changed, in the order of their changeset.
+        let (mut order, mut twice): (Vec<RowKey>, Keyed<'_>) = (Vec::new(), HashMap::new());
+        each(&self.sides.moves.base_to_theirs, &mut |header, change| {
+            let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else { return };
+            match self.rows_from(part) {
+                RowsFrom::Ours | RowsFrom::Theirs => {}
+                RowsFrom::Changes => take(part, shape, &shape.theirs, &change, &mut output.changes),
+                from @ (RowsFrom::Both | RowsFrom::TheirsAndOurs) => {
+                    let key = (part, shape.key_of(&shape.theirs, &change));
+                    if !ours.contains_key(&key) {
+                        if from == RowsFrom::Both {
+                            take(part, shape, &shape.theirs, &change, &mut output.changes);
+                        }
+                        return;
+                    }
+                    let changes = twice.entry(key.clone()).or_default();
+                    if changes.is_empty() {
+                        order.push(key);
+                    }
+                    changes.push((header, change));
+                }
+            }
+        })?;
+        for (part, key) in &order {
+            let added = |changes: Option<&Vec<(_, Change<'_>)>>| {
+                changes.is_some_and(|changes| changes.iter().all(|(_, change)| change.op == Op::Insert))
+            };
+            let row = (*part, key.clone());
+            if !self.sides.replaced.is_document(part.0) && added(twice.get(&row)) && added(ours.get(&row)) {
+                output.added_twice.insert(row.1);
+            }
+        }
+        each(self.sides.whole, &mut |header, change| {
+            let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else { return };
+            if self.rows_from(part).is_whole() {
+                take(part, shape, &shape.theirs, &change, &mut output.changes);
+            }
+        })?;
+        for key in &order {
+            let (Some(theirs), Some(ours), Some(shape)) = (twice.get(key), ours.get(key), self.shapes.get(&key.0))
+            else {
+                continue;
+            };
+            match self.rows_from(key.0) {
+                RowsFrom::TheirsAndOurs => self.merge_swapped(key.0, shape, theirs, ours, &mut output, &mut replayed),
+                _ => self.both(key.0, shape, theirs, ours, &mut output),
+            }
+        }
+        each(&self.sides.moves.base_to_ours, &mut |header, change| {
+            let Some((part, shape)) = self.part(&self.ours_by_name, &header) else { return };
+            let alone = || !twice.contains_key(&(part, shape.key_of(&shape.ours, &change)));
+            if self.rows_from(part) == RowsFrom::TheirsAndOurs && alone() {
+                take(part, shape, &shape.ours, &change, &mut replayed.changes);
+            }
+        })?;
+        let names: HashMap<&str, Part> = self.shapes.iter().map(|(part, shape)| (&shape.name[..], *part)).collect();
+        let renumbered = |mut output: ChangeWriter, of, reinserts| {
+            self.sides.moves.renumbered(output.writer.take(), of, &names, reinserts)
+        };
+        plan.changes = renumbered(output.changes, AppliedTo::Ours, false)?;
+        plan.conflicting = renumbered(output.conflicting, AppliedTo::Ours, true)?;
+        plan.replayed = renumbered(replayed.changes, AppliedTo::Theirs, false)?;
+        plan.conflicting_replayed = renumbered(replayed.conflicting, AppliedTo::Theirs, true)?;
+        plan.appended = output.appended.writer.take();
+        plan.appended_replayed = replayed.appended.writer.take();
+        plan.conflicts = output.conflicts;
+        plan.collisions = output.collisions;
+        Ok(())
+    }
+
+    /// Merges a row that both sides changed, in a table that is refilled with their rows. The roles
+    /// are swapped: our change is applied on top of theirs.
+    fn merge_swapped(
+        &self,
+        part: Part,
+        shape: &Shape,
+        theirs: &[(TableHeader<'_>, Change<'_>)],
+        ours: &[(TableHeader<'_>, Change<'_>)],
+        output: &mut MergedRows,
+        replayed: &mut MergedRows,
+    ) {
+        let mut report = MergedRows::default();
+        self.both(part, shape, theirs, ours, &mut report);
+        output.conflicts.append(&mut report.conflicts);
+        output.collisions.append(&mut report.collisions);
+        self.both(part, &shape.swapped(), ours, theirs, replayed);
+    }
+
+    /// Merges a row that both sides changed.
+    fn both(
+        &self,
+        part: Part,
+        shape: &Shape,
+        theirs: &[(TableHeader<'_>, Change<'_>)],
+        ours: &[(TableHeader<'_>, Change<'_>)],
+        output: &mut MergedRows,
+    ) {
+        let (Some(Step { old: their_old, new: their_new }), Some(Step { old: our_old, new: our_new })) =
+            (shape.step(&shape.theirs, theirs), shape.step(&shape.ours, ours))
+        else {
+            // Several distinct rows have the same key in the merged table.
+            theirs.iter().for_each(|(_, change)| take(part, shape, &shape.theirs, change, &mut output.conflicting));
+            output.conflicts.push(RowConflict { theirs: self.describe(theirs), ours: None });
+            return;
+        };
+        // Our values of the differing columns, as a record.
+        let here = match (their_old, their_new, our_old, our_new) {
+            (Some(_), None, Some(_), None) => return,
+            (None, Some(new), None, Some(here)) => {
+                let keeps_both = |constraints: &Constraints| constraints.keeps_equal_rows(&self.sides.lineages[part.0]);
+                if here == new && !(shape.by_rowid && self.sides.renumber.is_some_and(keeps_both)) {
+                    return;
+                }
+                if shape.by_rowid && !output.same_row(part, shape, self.sides.replaced, &new) {
+                    return output.appended.whole(part, shape, Op::Insert, &new);
+                }
+                output.collisions.extend((!shape.by_rowid).then(|| collision(&ours[0].0, &theirs[0])));
+                Some(output.conflicting.write_difference(part, shape, &here, &new))
+            }
+            (Some(their_old), Some(their_new), Some(our_old), Some(our_new)) => {
+                let before = overlaid(&their_old, &our_old);
+                let old = overlaid(&before, &our_new);
+                let shared = |n: usize| shape.ours[n].is_some() && shape.theirs[n].is_some();
+                let touched = |fields: &[Field<'_>]| (0..fields.len()).any(|n| shared(n) && fields[n].is_defined());
+                let disagree = |n: usize| {
+                    shared(n) && their_new[n].is_defined() && our_new[n].is_defined() && their_new[n] != our_new[n]
+                };
+                // A key that was spelled differently may belong to a row that has replaced the old
+                // one.
+                let is_respelled =
+                    |n: usize| shape.key[n] != 0 && (their_new[n].is_defined() || our_new[n].is_defined());
+                let conflicting = match shape.merges_by_column && !(0..old.len()).any(is_respelled) {
+                    true => (0..old.len()).any(disagree),
+                    false => touched(&their_new) && touched(&our_new),
+                };
+                // A column that only one side has takes that side's value.
+                let with_theirs: Vec<Field<'_>> = (0..old.len())
+                    .map(|n| if !shared(n) && their_new[n].is_defined() { their_new[n] } else { old[n] })
+                    .collect();
+                // In a conflict, all shared columns take their values.
+                // Otherwise only the columns that they changed do.
+                let theirs_at = |n: usize| match (shared(n) && conflicting, their_new[n].is_defined()) {
+                    (true, false) => before[n],
+                    (_, true) => their_new[n],
+                    (false, false) => old[n],
+                };
+                let new: Vec<Field<'_>> = (0..old.len()).map(theirs_at).collect();
+                if !conflicting || !(0..old.len()).any(|n| shared(n) && old[n] != new[n]) {
+                    output.changes.write_difference(part, shape, &old, &new);
+                    return;
+                }
+                output.changes.update(part, shape, &old, &with_theirs);
+                Some(output.conflicting.write_difference(part, shape, &with_theirs, &new))
+            }
+            (Some(before), None, Some(_), Some(our_new)) => {
+                let old = overlaid(&before, &our_new);
+                output.conflicting.whole(part, shape, Op::Delete, &old);
+                Some((Op::Delete, bytes(&old)))
+            }
+            (Some(_), Some(their_new), Some(before), None) => {
+                output.conflicting.whole(part, shape, Op::Insert, &overlaid(&before, &their_new));
+                None
+            }
+            // Only one side's row comes from the ancestor, so these are different rows.
+            _ => {
+                let taken =
+                    |(_, change): &(_, Change<'_>)| take(part, shape, &shape.theirs, change, &mut output.changes);
+                return theirs.iter().for_each(taken);
+            }
+        };
+        let ours = here.and_then(|(op, record)| self.our_values(part, shape, op, &record));
+        output.conflicts.push(RowConflict { theirs: self.describe(theirs), ours });
+    }
+
+    /// Converts their changes of one row for the conflict report.
+    fn describe(&self, changes: &[(TableHeader<'_>, Change<'_>)]) -> TableRow {
+        let mut report = changes.iter().map(|(header, change)| {
+            row(Target::of(header).table, &columns(&self.sides.schemas.theirs, header), header, change)
+        });
+        let first = report.next().expect("a row is here for its change");
+        report.fold(first, |one, other| {
+            let (old, new) = if one.op == Op::Delete { (one, other) } else { (other, one) };
+            TableRow { op: Op::Update, new: new.new, ..old }
+        })
+    }
+
+    /// Returns our values of a conflicting row as JSON.
+    fn our_values(&self, part: Part, shape: &Shape, op: Op, record: &[u8]) -> Option<String> {
+        let merged = self.sides.decisions.get(part.0)?.merged.as_ref()?;
+        let old = Record::parse(record, shape.key.len()).ok()?;
+        let rowid = shape.by_rowid.then(|| maniac_changeset::ROWID_COLUMN.to_owned());
+        let declared = merged.table.changeset_columns().map(|(_, column)| column.name.clone());
+        let names: Vec<String> = rowid.into_iter().chain(declared).collect();
+        let header = shape.header();
+        row(Target::of(&header).table, &names, &header, &Change { op, indirect: false, old: Some(old), new: None }).old
+    }
+}

@@ -1,0 +1,430 @@
+//! Merges virtual tables. Merging their shadow tables by row would corrupt the index, so the
+//! indexed content is merged instead.
+//!
+//! ```text
+//! FTS with its own content   rows of _content        ── merged as rows of the virtual table
+//! R-Tree                     cells of leaves          ── merged as rows of the virtual table
+//! FTS of another table       that table's rows        ── merged; then the index is rebuilt
+//! the rest                   whatever the module does ── copied if only one side changed it
+//! ```
+
+mod apply;
+mod content;
+mod read;
+mod replaced;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use maniac_changeset::{NULL_KEY_PREFIX, Writer};
+use maniac_diff::{TableMatch, table_changes};
+use maniac_history::{HistoryError, difference};
+use maniac_sqlite_format::{
+    Affinity, Collation, Column, Generated, KeyPart, Schema, SchemaRow, Table, quote_identifier,
+};
+use maniac_store::Snapshot;
+
+pub use self::apply::{ShadowChanges, Translated, translate};
+pub use self::content::Content;
+use self::content::VirtualTable;
+pub use self::content::content_query;
+pub use self::replaced::Replacements;
+use self::replaced::ShadowRule;
+use super::columns::MergedTable;
+use super::lineages::{Lineage, Schemas, SideTable};
+use super::plan::{Index, IndexStep, MergePlan, Refusal};
+use super::tables::{Decision, RowsFrom, identity, tables_of};
+pub use content::virtual_tables;
+
+const RENUMBERED: &str = "it indexes some of the rows of a table whose rowids are not its key, and change in a merge";
+
+/// The inputs and outputs of merging virtual tables. If a virtual table is merged by row, its
+/// lineage and decision are rewritten to have the columns of those rows.
+pub struct Merge<'m> {
+    pub schemas: &'m mut Schemas,
+    pub base: &'m Snapshot,
+    pub ours: &'m Snapshot,
+    pub theirs: &'m Snapshot,
+    pub changed_here: &'m HashSet<String>,
+    pub changed_there: &'m HashSet<String>,
+    pub lineages: &'m mut [Lineage],
+    pub decisions: &'m mut [Decision],
+    pub plan: &'m mut MergePlan,
+}
+
+/// A virtual table as it is in the ancestor, on our side and on their side.
+struct Versions<'t> {
+    base: Option<&'t VirtualTable>,
+    ours: Option<&'t VirtualTable>,
+    theirs: Option<&'t VirtualTable>,
+}
+
+impl<'t> Versions<'t> {
+    fn each(&self) -> impl Iterator<Item = &'t VirtualTable> {
+        [self.base, self.ours, self.theirs].into_iter().flatten()
+    }
+
+    /// Returns true if `changed` contains one of the virtual table's shadow tables.
+    fn touched(&self, changed: &HashSet<String>) -> bool {
+        let mut storage = self.each().flat_map(|table| &table.storage);
+        storage.any(|table| changed.contains(&table.name.to_ascii_lowercase()))
+    }
+}
+
+impl Merge<'_> {
+    /// Decides how to merge each virtual table. The schema must already have been planned.
+    pub fn run(mut self) -> Result<Replacements, HistoryError> {
+        let base = virtual_tables(&self.schemas.base);
+        let (ours, theirs) = (virtual_tables(&self.schemas.ours), virtual_tables(&self.schemas.theirs));
+        let mut replaced = Replacements::default();
+        for n in 0..self.lineages.len() {
+            let lineage = &self.lineages[n];
+            let side =
+                |present: &Option<SideTable>| present.as_ref().map(|present| present.table.name.to_ascii_lowercase());
+            let trio = Versions {
+                base: lineage.base.as_ref().and_then(|table| base.get(&table.name.to_ascii_lowercase())),
+                ours: side(&lineage.ours).and_then(|name| ours.get(&name)),
+                theirs: side(&lineage.theirs).and_then(|name| theirs.get(&name)),
+            };
+            if trio.each().next().is_some() {
+                self.decide(n, &trio, &mut replaced)?;
+            }
+        }
+        Ok(replaced)
+    }
+
+    fn refuse(&mut self, table: &VirtualTable, reason: &str) {
+        let reason =
+            format!("{reason}; to merge the rest, drop this table on both branches and recreate it afterwards");
+        self.plan.refusals.push(Refusal { table: table.table.name.clone(), reason });
+    }
+
+    fn then(&mut self, table: &VirtualTable, step: IndexStep) {
+        self.plan.indexes.push(Index { table: table.table.name.clone(), step });
+    }
+
+    fn decide(&mut self, n: usize, trio: &Versions<'_>, replaced: &mut Replacements) -> Result<(), HistoryError> {
+        if trio.each().all(|table| table.known) {
+            for table in trio.each().flat_map(|table| &table.storage) {
+                replaced.rules.insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
+            }
+        }
+        let Decision { make, drop, rows, .. } = self.decisions[n];
+        match (trio.ours, trio.theirs) {
+            (_, Some(theirs)) if make => self.take_over(n, theirs, replaced),
+            (Some(ours), Some(theirs)) if rows == RowsFrom::Both || !ours.known => {
+                self.merge_existing(n, trio, ours, theirs, replaced)
+            }
+            (Some(ours), theirs) if !drop => self.index_of_other_table(ours, theirs, false),
+            _ => Ok(()),
+        }
+    }
+
+    /// Plans to copy their whole content into a newly created virtual table.
+    fn take_over(&mut self, n: usize, theirs: &VirtualTable, replaced: &mut Replacements) -> Result<(), HistoryError> {
+        let name = &theirs.table.name;
+        let mut out = Writer::new();
+        let mut has_settings = true;
+        match &theirs.content {
+            Content::Documents { columns } => {
+                self.set_columns(n, columns, false);
+                if let Some(stored) = theirs.shadow("content") {
+                    read::inserts(self.theirs, stored, name, &mut out)?;
+                }
+                self.then(theirs, IndexStep::Write);
+            }
+            Content::Entries { columns, .. } => {
+                self.set_columns(n, columns, true);
+                let entries = read::entries(self.theirs, theirs)?;
+                read::changes(name, columns.len(), &Default::default(), &entries, &mut out);
+                self.then(theirs, IndexStep::Write);
+            }
+            Content::External { .. } if self.is_complete(theirs, self.theirs)? => {
+                self.then(theirs, IndexStep::Rebuild);
+            }
+            Content::External { table, .. } if self.changed_here.contains(&table.to_ascii_lowercase()) => {
+                self.refuse(theirs, "it indexes some of the rows of a table that changed here");
+                return Ok(());
+            }
+            Content::External { .. } if self.is_renumbered(theirs) => {
+                self.refuse(theirs, RENUMBERED);
+                return Ok(());
+            }
+            Content::External { .. } | Content::Opaque => {
+                has_settings = false;
+                // The shadow tables of an unknown module are merged as ordinary tables.
+                if theirs.known {
+                    for table in &theirs.storage {
+                        self.plan.push(
+                            "table",
+                            &table.name,
+                            format!("DELETE FROM main.{}", quote_identifier(&table.name)),
+                        );
+                        replaced.rules.remove(&table.name.to_ascii_lowercase());
+                        self.whole_from_source(&table.name);
+                    }
+                }
+                self.keep_hidden_rowids(None, theirs, replaced)?;
+                self.then(theirs, IndexStep::Reread);
+            }
+        }
+        replaced.whole.append(&mut out.take());
+        if let Some(settings) = theirs.shadow("config").filter(|_| has_settings) {
+            replaced.rules.insert(settings.name.to_ascii_lowercase(), ShadowRule::Settings);
+            self.whole_from_source(&settings.name);
+            self.then(theirs, IndexStep::Configure);
+        }
+        Ok(())
+    }
+
+    /// Plans to copy all their rows of a table.
+    fn whole_from_source(&mut self, name: &str) {
+        let named =
+            |lineage: &Lineage| lineage.theirs.as_ref().is_some_and(|side| side.table.name.eq_ignore_ascii_case(name));
+        let decision = self.lineages.iter().zip(&mut *self.decisions).find(|(lineage, _)| named(lineage));
+        if let Some((lineage, decision)) = decision {
+            let theirs = lineage.theirs.as_ref().map(|theirs| MergedTable {
+                from_ours: vec![None; theirs.table.columns.len()],
+                from_theirs: identity(&theirs.table),
+                table: theirs.table.clone(),
+            });
+            (decision.merged, decision.rows) = (theirs, RowsFrom::Theirs);
+        }
+    }
+
+    /// Makes the row merge treat a virtual table as a table with these columns. With `has_key`, the
+    /// first column is the primary key.
+    fn set_columns(&mut self, n: usize, columns: &[String], has_key: bool) {
+        let with_rows = |table: &Arc<Table>| {
+            let column = |name: &String| Column {
+                name: name.clone(),
+                declared_type: String::new(),
+                affinity: Affinity::Blob,
+                not_null: has_key,
+                default: None,
+                default_sql: None,
+                collation: Collation::Binary,
+                generated: Generated::No,
+            };
+            let key = KeyPart { column: 0, collation: Collation::Binary, descending: false };
+            Arc::new(Table {
+                columns: columns.iter().map(column).collect(),
+                key: has_key.then_some(key).into_iter().collect(),
+                ..(**table).clone()
+            })
+        };
+        let lineage = &mut self.lineages[n];
+        if let Some(theirs) = &lineage.theirs {
+            let mut schema: Schema = (*self.schemas.theirs).clone();
+            for table in schema.tables.iter_mut().filter(|table| table.name == theirs.table.name) {
+                *table = with_rows(table);
+            }
+            self.schemas.theirs = Arc::new(schema);
+        }
+        lineage.base = lineage.base.as_ref().map(with_rows);
+        for present in [&mut lineage.ours, &mut lineage.theirs].into_iter().flatten() {
+            present.table = with_rows(&present.table);
+        }
+        let decision = &mut self.decisions[n];
+        if decision.make {
+            decision.rows = RowsFrom::Theirs;
+        }
+        let merged = decision.merged.take().map(|merged| with_rows(&merged.table));
+        decision.merged = merged.map(|table| {
+            let same = identity(&table);
+            MergedTable { table, from_ours: same.clone(), from_theirs: same }
+        });
+    }
+
+    fn merge_existing(
+        &mut self,
+        n: usize,
+        trio: &Versions<'_>,
+        ours: &VirtualTable,
+        theirs: &VirtualTable,
+        replaced: &mut Replacements,
+    ) -> Result<(), HistoryError> {
+        let name = &ours.table.name;
+        let (here, there) = (trio.touched(self.changed_here), trio.touched(self.changed_there));
+        if !there {
+            return self.index_of_other_table(ours, Some(theirs), false);
+        }
+        if let Some(settings) = ours.shadow("config")
+            && ours.content != Content::Opaque
+            && self.changed_there.contains(&settings.name.to_ascii_lowercase())
+        {
+            replaced.rules.insert(settings.name.to_ascii_lowercase(), ShadowRule::Settings);
+            self.then(ours, IndexStep::Configure);
+        }
+        match &ours.content {
+            Content::Documents { columns } => {
+                self.set_columns(n, columns, false);
+                for table in trio.each() {
+                    let content = table.shadow("content").map(|table| table.name.to_ascii_lowercase());
+                    replaced.rules.extend(content.map(|content| (content, ShadowRule::Documents(name.clone()))));
+                }
+                // If a trigger writes to the table, assume that its rowids are another table's
+                // keys.
+                let keyed = [&self.schemas.ours, &self.schemas.theirs].into_iter().any(|schema| {
+                    let mut triggers = schema.rows.iter().filter(|row| row.kind == "trigger");
+                    triggers.any(|row| row.sql.as_deref().is_some_and(|sql| mentions(sql, name)))
+                });
+                replaced.documents.insert(n);
+                replaced.keyed.extend(keyed.then_some(n));
+                self.then(ours, IndexStep::Write);
+            }
+            Content::Entries { columns, .. } => {
+                self.set_columns(n, columns, true);
+                // If both sides recreated the table differently from the ancestor, it starts empty.
+                let base = trio.base.filter(|base| base.content == ours.content);
+                let before = base.map(|table| read::entries(self.base, table)).transpose()?.unwrap_or_default();
+                let (one, other) = (read::entries(self.ours, ours)?, read::entries(self.theirs, theirs)?);
+                for (added, after) in [(&mut replaced.base_to_ours, &one), (&mut replaced.base_to_theirs, &other)] {
+                    let mut out = Writer::new();
+                    read::changes(name, columns.len(), &before, after, &mut out);
+                    added.append(&mut out.take());
+                }
+                self.then(ours, IndexStep::Write);
+            }
+            Content::External { table, .. } => {
+                let content_changed = self.changed_here.contains(&table.to_ascii_lowercase());
+                if !here && !content_changed && !self.is_view(table) && !self.is_renumbered(theirs) {
+                    self.take_rows(ours, theirs, replaced);
+                } else {
+                    self.index_of_other_table(ours, Some(theirs), true)?;
+                }
+            }
+            Content::Opaque if !here => {
+                self.take_rows(ours, theirs, replaced);
+                self.keep_hidden_rowids(Some(ours), theirs, replaced)?;
+            }
+            Content::Opaque => {
+                // Identical changes on both sides do not conflict.
+                let version = self.theirs.version();
+                let differing = tables_of(&difference(self.ours, self.theirs)?.changeset);
+                let differing = differing.map_err(|source| HistoryError::Changeset { version, source })?;
+                if trio.touched(&differing) {
+                    self.refuse(ours, "both branches changed it, and its content can't be merged");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes their changes of the shadow tables unmodified, because our side has made none.
+    fn take_rows(&mut self, ours: &VirtualTable, theirs: &VirtualTable, replaced: &mut Replacements) {
+        for table in ours.storage.iter().chain(&theirs.storage) {
+            replaced.rules.remove(&table.name.to_ascii_lowercase());
+        }
+        self.plan.indexes.retain(|index| index.table != ours.table.name);
+        self.then(ours, IndexStep::Reread);
+    }
+
+    /// Replaces the changes of shadow tables with hidden rowids by changes that carry those rowids.
+    /// Without `ours`, the shadow tables start empty.
+    fn keep_hidden_rowids(
+        &mut self,
+        ours: Option<&VirtualTable>,
+        theirs: &VirtualTable,
+        replaced: &mut Replacements,
+    ) -> Result<(), HistoryError> {
+        // The format for rows with a NULL key has the rowid first, and then all columns.
+        let by_rowid = |table: &Arc<Table>| {
+            Arc::new(Table { name: format!("{NULL_KEY_PREFIX}{}", table.name), key: Vec::new(), ..(**table).clone() })
+        };
+        for table in theirs.storage_with_hidden_rowids() {
+            let old = ours.and_then(|ours| ours.storage.iter().find(|old| old.sql == table.sql));
+            if old.is_none() {
+                self.plan.push("table", &table.name, format!("DELETE FROM main.{}", quote_identifier(&table.name)));
+            }
+            let columns = identity(table).into_iter().map(|column| old.and(column)).collect();
+            let pair = TableMatch { old: old.map(by_rowid), new: Some(by_rowid(table)), columns };
+            let changes = table_changes(self.ours, self.theirs, &pair);
+            self.plan
+                .by_hidden_rowid
+                .extend(changes.map_err(|source| HistoryError::Diff { version: self.theirs.version(), source })?);
+            replaced.rules.insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
+        }
+        Ok(())
+    }
+
+    /// Plans to rebuild our external-content index if the merge makes it stale. `there` is true if
+    /// their side has changed the index.
+    fn index_of_other_table(
+        &mut self,
+        ours: &VirtualTable,
+        theirs: Option<&VirtualTable>,
+        there: bool,
+    ) -> Result<(), HistoryError> {
+        let Content::External { table, .. } = &ours.content else { return Ok(()) };
+        let content_changed = self.is_view(table) || self.changed_there.contains(&table.to_ascii_lowercase());
+        if !there && !content_changed {
+            return Ok(());
+        }
+        let complete = self.is_complete(ours, self.ours)?
+            && theirs.map(|theirs| self.is_complete(theirs, self.theirs)).transpose()?.unwrap_or(true);
+        if complete {
+            self.then(ours, IndexStep::Rebuild);
+        } else if there && theirs.is_some_and(|theirs| self.is_renumbered(theirs)) {
+            self.refuse(ours, RENUMBERED);
+        } else if there {
+            self.refuse(ours, "both branches changed it, and it indexes some of another table's rows");
+        }
+        Ok(())
+    }
+
+    /// Returns true if their index refers to rowids that the merge does not preserve.
+    fn is_renumbered(&self, index: &VirtualTable) -> bool {
+        let Content::External { table, .. } = &index.content else { return false };
+        self.changed_there.contains(&table.to_ascii_lowercase()) && index.has_loose_rowids(&self.schemas.theirs)
+    }
+
+    /// Returns true if `name` is a view, whose rows may change with any table.
+    fn is_view(&self, name: &str) -> bool {
+        let is_it = |row: &Arc<SchemaRow>| row.kind == "view" && row.name.eq_ignore_ascii_case(name);
+        self.schemas.ours.rows.iter().any(is_it)
+    }
+
+    /// Returns false if an external-content index is known not to cover exactly its table's rows.
+    fn is_complete(&self, index: &VirtualTable, at: &Snapshot) -> Result<bool, HistoryError> {
+        let Content::External { table, rowid } = &index.content else { return Ok(true) };
+        let schema = maniac_history::schema_of(at)?;
+        let (Some(table), Some(sizes)) = (schema.table(table), index.shadow("docsize")) else { return Ok(true) };
+        let alias = table.rowid_alias.map(|column| table.columns[column].name.as_str());
+        let by_rowid = rowid.as_deref().is_none_or(|name| {
+            let names = alias.into_iter().chain(["rowid", "_rowid_", "oid"]);
+            names.into_iter().any(|known| known.eq_ignore_ascii_case(name))
+        });
+        if !table.is_tracked() || table.without_rowid || !by_rowid {
+            return Ok(true);
+        }
+        Ok(read::rowids(at, table)? == read::rowids(at, sizes)?)
+    }
+}
+
+/// Returns true if a trigger's SQL text may write to the named table.
+pub fn mentions(sql: &str, name: &str) -> bool {
+    let (sql, name) = (sql.to_ascii_lowercase(), name.to_ascii_lowercase());
+    let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
+    if !name.chars().all(is_word) {
+        return sql.contains(&name);
+    }
+    let words: Vec<&str> = sql.split(|c| !is_word(c)).filter(|word| !word.is_empty()).collect();
+    let before = ["into", "update", "from", "ignore", "replace", "abort", "fail", "rollback"];
+    words.windows(2).any(|pair| before.contains(&pair[0]) && pair[1] == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::mentions;
+
+    #[test]
+    fn detects_a_trigger_that_writes_to_a_table() {
+        let trigger = "CREATE TRIGGER a AFTER UPDATE ON t BEGIN INSERT INTO \"Docs\"(rowid) VALUES (old.id); END";
+        assert!(mentions(trigger, "docs"));
+        assert!(!mentions(trigger, "old"));
+        assert!(!mentions(trigger, "t"));
+        assert!(mentions("BEGIN UPDATE OR IGNORE docs SET a = 1; END", "docs"));
+        assert!(mentions("BEGIN DELETE FROM [my docs]; END", "my docs"));
+    }
+}

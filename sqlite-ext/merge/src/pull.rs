@@ -1,0 +1,77 @@
+//! Fetches the origin's commits, and merges them into `main`, which `db` has open.
+
+use std::time::Duration;
+
+use maniac_sqlite_host::{Branch, private_connection};
+use maniac_sync::{Location, Origin, SyncError, Tracking};
+use rusqlite::Connection;
+use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+
+use crate::error::{MergeError, Result};
+use crate::merge::{Source, merge_rows};
+use crate::options::Options;
+use crate::outcome::Merged;
+
+/// A sync pulls this often before it gives up, if other clones keep pushing first.
+const MAX_ATTEMPTS: usize = 5;
+
+/// Fetches and merges. The fetched commits are kept even if the merge fails.
+///
+/// # Errors
+/// `Sync` if the fetch fails, or an error of [`merge`](crate::merge()).
+pub fn pull(db: &Connection, main: &Branch, origin: &Origin<'_>, options: &Options) -> Result<Merged> {
+    let tracking = origin.fetch().map_err(MergeError::Sync)?;
+    let renumbers = options.insists_on_renumbering
+        || options.renumbers && !origin.has_commits_of_copy().map_err(MergeError::Sync)?;
+    let options = Options { renumbers, ..options.clone() };
+    let merged = merge_fetched(db, main, &tracking, &options, origin.should_continue)?;
+    if !options.is_dry_run && !merged.applied.rolled_back {
+        origin.finish_pull().map_err(MergeError::Sync)?;
+    }
+    Ok(merged)
+}
+
+fn merge_fetched(
+    db: &Connection,
+    main: &Branch,
+    tracking: &Tracking,
+    options: &Options,
+    should_continue: &dyn Fn() -> bool,
+) -> Result<Merged> {
+    let head = main.head()?;
+    let (divergence, source) = (tracking.divergence(&head).map_err(MergeError::Sync)?, tracking.snapshot.version());
+    if !divergence.has_incoming {
+        return Ok(Merged { ancestor: source, source, ..Merged::default() });
+    }
+    if !divergence.has_outgoing && !options.is_dry_run {
+        let writer = main.lock(db, should_continue)?;
+        if writer.head().version() == head.version() {
+            let ancestor = head.merge_bases(&tracking.snapshot)?.newest.version();
+            writer.fast_forward(&tracking.snapshot)?;
+            return Ok(Merged { ancestor, source, is_fast_forward: true, ..Merged::default() });
+        }
+    }
+    merge_rows(db, main, Source::Origin, options)
+}
+
+/// Pulls and pushes on a connection of its own, and repeats both if another clone pushes first.
+///
+/// # Errors
+/// `Conflicts`, `Sync` if the push fails, or an error of [`pull`].
+pub fn sync(main: &Branch, options: &Options, foreign_keys: bool, should_continue: &dyn Fn() -> bool) -> Result<()> {
+    let db = private_connection::to_branch(&main.store, main.id)?;
+    db.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, foreign_keys)?;
+    // The connection that has started the sync may be closing while it holds the write lock.
+    db.busy_timeout(Duration::from_secs(1))?;
+    let open = |location| Origin::open(main.vfs.process(), &main.store, location, should_continue, &|_, _| ());
+    let origin = Location::of(&main.store).and_then(open).map_err(MergeError::Sync)?;
+    let mut attempts = 0;
+    loop {
+        pull(&db, main, &origin, options)?.outcome()?;
+        attempts += 1;
+        match origin.push() {
+            Err(SyncError::PullFirst { .. }) if attempts < MAX_ATTEMPTS => {}
+            pushed => return pushed.map(drop).map_err(MergeError::Sync),
+        }
+    }
+}

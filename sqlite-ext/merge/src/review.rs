@@ -1,0 +1,41 @@
+//! Records the conflicts that a pull has resolved, in `maniac_resolved_conflicts`.
+
+use std::sync::Arc;
+
+use maniac_base::{BranchId, Version};
+use maniac_store::{Snapshot, Store, VersionRef};
+use rusqlite::Connection;
+
+use crate::conflict::{Conflict, Kind};
+use crate::error::Result;
+
+/// The table is part of the database, so it commits with the merge and reaches all clones.
+const CREATE_LOG: &str = "CREATE TABLE IF NOT EXISTS main.maniac_resolved_conflicts(id TEXT PRIMARY KEY, time TEXT, \
+     table_name TEXT, kind TEXT, key TEXT, base TEXT, origin TEXT, local TEXT, resolution TEXT, reason TEXT, tag TEXT) \
+     WITHOUT ROWID";
+const INSERT_LOG: &str = "INSERT INTO main.maniac_resolved_conflicts \
+     VALUES (lower(hex(randomblob(16))), strftime('%Y-%m-%dT%H:%M:%fZ'), ?, ?, ?, ?, ?, ?, ?, ?, ?)";
+
+/// Records resolved conflicts with both sides' values. Other conflicts than those of one row can
+/// remove further rows, so the version before the merge is then tagged.
+pub fn keep_for_review(db: &Connection, ours: &Snapshot, conflicts: &[Conflict]) -> Result<()> {
+    if conflicts.is_empty() {
+        return Ok(());
+    }
+    let needs_tag = conflicts.iter().any(|conflict| conflict.kind != Kind::Both);
+    let tag = needs_tag.then(|| tag_before_pull(ours.store(), ours.version())).transpose()?;
+    db.execute_batch(CREATE_LOG)?;
+    let mut insert = db.prepare(INSERT_LOG)?;
+    for Conflict { table, kind, key, old, new, current, resolution, reason, .. } in conflicts {
+        insert.execute((table, kind.name(), key, old, new, current, resolution.name(), reason, &tag))?;
+    }
+    Ok(())
+}
+
+fn tag_before_pull(store: &Arc<Store>, version: Version) -> Result<String> {
+    let name = format!("before-pull-{version}");
+    if store.refs().tags()?.iter().all(|tag| tag.name != name) {
+        store.refs().create_tag(&name, BranchId::MAIN, Some(VersionRef::Version(version)))?;
+    }
+    Ok(name)
+}

@@ -1,0 +1,345 @@
+//! Advances a migration through its states. Every step can be repeated after a crash.
+
+use std::time::{Duration, Instant};
+
+use maniac_base::{BranchId, Kind, Version};
+use maniac_connection::BranchWriter;
+use maniac_history::migration::{Record, State, find_branch};
+use maniac_history::schema_of;
+use maniac_sqlite_host::private_connection::{to_branch, to_snapshot};
+use maniac_sqlite_host::{Atomic, Branch, Vfs};
+use maniac_store::{Snapshot, Task, TaskLock, VersionRef};
+use rusqlite::Connection;
+
+use crate::changes::ChangeFinder;
+use crate::error::{MigrateError, Result};
+use crate::plan::{Plan, execute};
+use crate::record::save;
+use crate::replay::Replay;
+use crate::script::{Action, Statement};
+use crate::undo::Undo;
+use crate::watchdog::{STEP, watch};
+
+/// The replay is close enough once a round has no more rows than this, or takes no longer.
+const CLOSE_ROWS: usize = 100;
+const CLOSE_TIME: Duration = Duration::from_millis(20);
+/// The replay gives up on getting closer after this many rounds that were no shorter than an
+/// earlier one.
+const MAX_SLOW_ROUNDS: u32 = 5;
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The caller of a migration's step.
+#[derive(Clone, Copy)]
+pub struct Observer<'o> {
+    /// Returns false to interrupt the step.
+    pub should_continue: &'o dyn Fn() -> bool,
+    /// Receives the state and the estimated percentage of the script.
+    pub report: &'o dyn Fn(State, u8),
+}
+
+/// A migration, with the lock that excludes the steps of all other migrations of the store.
+pub struct Migration<'o> {
+    record: Record,
+    vfs: &'static dyn Vfs,
+    observer: Observer<'o>,
+    _lock: TaskLock,
+}
+
+/// What the rounds of a replay share.
+struct Session {
+    plan: Plan,
+    target: Connection,
+    finder: ChangeFinder,
+    /// A connection to the finder's snapshot.
+    old: Connection,
+}
+
+impl<'o> Migration<'o> {
+    /// Opens a migration of the store that has `branch`.
+    ///
+    /// # Errors
+    /// `NotFound`, or `Host` if the store cannot be read.
+    pub fn open(branch: &Branch, name: &str, observer: Observer<'o>) -> Result<Migration<'o>> {
+        let _lock = TaskLock::wait(branch.store.log(), Task::Migrate, observer.should_continue)?;
+        let record = Record::read(&branch.store, name)?.ok_or_else(|| MigrateError::NotFound { name: name.into() })?;
+        Ok(Migration { record, vfs: branch.vfs, observer, _lock })
+    }
+
+    /// Creates a migration, or opens the one that has this name and script and has not failed.
+    ///
+    /// # Errors
+    /// `Exists`, `BadScript`, `Refused`, or `Host` if a statement fails on empty tables.
+    pub fn create(branch: &Branch, name: &str, script: &str, observer: Observer<'o>) -> Result<Migration<'o>> {
+        let (store, source) = (&branch.store, &branch.head()?);
+        if let Some(file) = store.followed_file().path()?.filter(|_| source.branch() == BranchId::MAIN) {
+            return Err(maniac_connection::ConnectionError::Followed { file }.into());
+        }
+        let _lock = TaskLock::wait(store.log(), Task::Migrate, observer.should_continue)?;
+        if let Some(record) = Record::read(store, name)?.filter(|record| record.state != State::Failed) {
+            if (record.source, record.script.as_str()) != (source.branch(), script) {
+                return Err(MigrateError::Exists { name: name.into() });
+            }
+            return Ok(Migration { record, vfs: branch.vfs, observer, _lock });
+        }
+        plan(script, source)?;
+        let (name, script, state) = (name.to_owned(), script.to_owned(), State::Created);
+        let record =
+            Record { store: store.clone(), name, source: source.branch(), script, state, percent: 0, error: None };
+        let migration = Migration { record, vfs: branch.vfs, observer, _lock };
+        migration.remove()?;
+        migration.fork(&Record::state_branch(&migration.record.name), None)?;
+        save(&migration.record)?;
+        Ok(migration)
+    }
+
+    /// Runs the script if necessary, and replays until the migration is ready for its cutover.
+    ///
+    /// # Errors
+    /// `Held` if a row written since the start is rejected. After `Failed`, no step can succeed.
+    pub fn prepare(&mut self) -> Result<State> {
+        if self.record.state != State::Completed {
+            self.recording_errors(|migration| migration.catch_up().map(drop))?;
+        }
+        Ok(self.record.state)
+    }
+
+    /// Returns the version of the switch. Writers wait only for the last round and the switch.
+    ///
+    /// # Errors
+    /// Fails as [`Migration::prepare`] does, or with `Host` if the source stays locked.
+    pub fn cut_over(&mut self) -> Result<Version> {
+        if let Some(version) = self.record.cutover_version()?.filter(|_| self.record.state == State::Completed) {
+            return Ok(version);
+        }
+        self.recording_errors(|migration| {
+            let mut session = migration.catch_up()?;
+            migration.set_state(State::Cutover)?;
+            let writer = migration.lock_source()?;
+            migration.replay(&mut session, writer.head())?;
+            let version = writer.fast_forward(&migration.migrated()?)?;
+            tracing::info!(%version, "a migration has cut over");
+            migration.set_state(State::Completed).map(|()| version)
+        })
+    }
+
+    /// Cancels the migration, or undoes its cutover. Returns the source's version.
+    ///
+    /// # Errors
+    /// `LostWrites` or `SchemaChanged` if the cutover cannot be undone. Nothing changes then.
+    pub fn roll_back(self) -> Result<Version> {
+        let undo = self.record.head_of(&Record::undo_branch(&self.record.name))?;
+        let is_undone = undo
+            .map(|undo| self.record.source_head().map(|head| head.merge_of(&undo)))
+            .transpose()?
+            .flatten()
+            .is_some();
+        if self.record.state == State::Completed
+            && !is_undone
+            && let Err(error) = self.undo()
+        {
+            self.drop_branch(&Record::undo_branch(&self.record.name))?;
+            return Err(error);
+        }
+        self.remove()?;
+        Ok(self.record.source_head()?.version())
+    }
+
+    /// Removes the migration's branches and its tag.
+    ///
+    /// # Errors
+    /// `Host` if the store cannot be written.
+    pub fn remove(&self) -> Result<()> {
+        // Without its state, nothing refers to the rest, which the next migration of this name
+        // removes.
+        let name = &self.record.name;
+        [Record::state_branch(name), Record::undo_branch(name), Record::work_branch(name)]
+            .iter()
+            .try_for_each(|branch| self.drop_branch(branch))?;
+        self.untag()
+    }
+
+    /// Runs a step, and stores the error that holds the migration or makes it fail.
+    fn recording_errors<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let name = self.record.name.clone();
+        if self.record.state == State::Failed {
+            return Err(MigrateError::Failed { name, reason: self.record.error.clone().unwrap_or_default() });
+        }
+        let error = match step(self) {
+            Err(error) if matches!(error.kind(), Kind::Input | Kind::Misuse) => error,
+            outcome => return outcome,
+        };
+        let is_held = error.kind() == Kind::Input && self.record.migrated()?.is_some();
+        (self.record.state, self.record.error) =
+            (if is_held { State::ReplayingChangesets } else { State::Failed }, Some(error.to_string()));
+        save(&self.record)?;
+        if is_held {
+            return Err(MigrateError::Held { name, reason: error.to_string() });
+        }
+        self.drop_branch(&Record::work_branch(&name)).and(self.untag())?;
+        Err(MigrateError::Failed { name, reason: error.to_string() })
+    }
+
+    fn set_state(&mut self, state: State) -> Result<()> {
+        (self.record.state, self.record.error) = (state, None);
+        self.record.percent = if state > State::ApplyingDdl { 100 } else { 0 };
+        (self.observer.report)(state, self.record.percent);
+        save(&self.record)
+    }
+
+    fn migrated(&self) -> Result<Snapshot> {
+        self.record.migrated()?.ok_or_else(|| MigrateError::Diverged("its branch was dropped".into()))
+    }
+
+    fn catch_up(&mut self) -> Result<Session> {
+        if self.record.migrated()?.is_none() {
+            self.run_script()?;
+        }
+        if self.record.state != State::ReadyForCutover {
+            self.set_state(State::ReplayingChangesets)?;
+        }
+        let migrated = self.migrated()?;
+        let replayed = self.record.replayed(&migrated)?;
+        let (plan, target, old) = (
+            plan(&self.record.script, &replayed)?,
+            to_branch(migrated.store(), migrated.branch())?,
+            to_snapshot(&replayed)?,
+        );
+        let mut session = Session { plan, target, old, finder: ChangeFinder::new(replayed)? };
+        let (mut fewest, mut slow_rounds) = (usize::MAX, 0);
+        while slow_rounds < MAX_SLOW_ROUNDS {
+            let start = Instant::now();
+            let rows = self.replay(&mut session, &self.record.source_head()?)?;
+            if rows <= CLOSE_ROWS || start.elapsed() <= CLOSE_TIME {
+                break;
+            }
+            slow_rounds += u32::from(rows >= fewest);
+            fewest = fewest.min(rows);
+        }
+        if self.record.state != State::ReadyForCutover {
+            self.set_state(State::ReadyForCutover)?;
+        }
+        Ok(session)
+    }
+
+    /// Runs the script in one transaction on a new work branch.
+    fn run_script(&mut self) -> Result<()> {
+        self.set_state(State::ApplyingDdl)?;
+        let fork = self.fork(&Record::work_branch(&self.record.name), None)?;
+        let source = fork.store().snapshot(self.record.source, fork.version())?;
+        let (plan, db) = (plan(&self.record.script, &source)?, to_branch(fork.store(), fork.branch())?);
+        let atomic = Atomic::begin(&db, self.vfs, true)?;
+        let (total, mut done, mut saved) =
+            (plan.statements.iter().filter(|statement| is_long(statement)).count().max(1), 0, Instant::now());
+        for statement in &plan.statements {
+            let (expected, mut steps) =
+                (if is_long(statement) { estimate_steps(&db, statement) } else { f64::INFINITY }, 0.0);
+            let mut tick = || {
+                steps += f64::from(STEP);
+                self.record.percent =
+                    (100.0 * (done as f64 + (steps / expected).min(0.99)) / total as f64).min(99.0) as u8;
+                (self.observer.report)(State::ApplyingDdl, self.record.percent);
+                if saved.elapsed() >= SAVE_INTERVAL {
+                    saved = Instant::now();
+                    save(&self.record).unwrap_or_else(
+                        |error| tracing::warn!(kind = ?error.kind(), "cannot store a migration's progress"),
+                    );
+                }
+                (self.observer.should_continue)()
+            };
+            watch(&db, &mut tick, || execute(&db, statement))?;
+            done += usize::from(is_long(statement));
+        }
+        Ok(atomic.commit_merge(&source)?)
+    }
+
+    /// Brings the work branch to `head` of the source, and returns the number of changed rows.
+    fn replay(&self, session: &mut Session, head: &Snapshot) -> Result<usize> {
+        if !(self.observer.should_continue)() {
+            return Err(MigrateError::Interrupted);
+        }
+        // The tag keeps the version until a checkpoint pins it as a merge base, and for a rollback.
+        self.untag()?;
+        let tag = Record::work_branch(&self.record.name);
+        head.store().refs().create_tag(&tag, self.record.source, Some(VersionRef::Version(head.version())))?;
+        let changed =
+            || MigrateError::Diverged("the schema of the source has changed since the start; start it again".into());
+        let (changes, new) = (session.finder.advance(head)?.ok_or_else(changed)?, to_snapshot(head)?);
+        let atomic = Atomic::begin(&session.target, self.vfs, true)?;
+        let replay = Replay { plan: &session.plan, old: &session.old, new: &new, target: &session.target };
+        new.execute_batch("BEGIN")?;
+        watch(&session.target, &mut || (self.observer.should_continue)(), || replay.run(&changes))?;
+        atomic.commit_merge(head)?;
+        session.old = new;
+        Ok(changes.values().map(|keys| keys.old.len().max(keys.new.len())).sum())
+    }
+
+    /// Switches the source back to the old schema, unless that would lose writes.
+    fn undo(&self) -> Result<()> {
+        let (store, name, cutover) = (&self.record.store, &self.record.name, self.migrated()?);
+        let tag = store.refs().resolve(self.record.source, VersionRef::Tag(Record::work_branch(name)))?;
+        let before = self.fork(&Record::undo_branch(name), Some(tag))?;
+        let (plan, target) = (plan(&self.record.script, &before)?, to_branch(store, before.branch())?);
+        let (old, mut finder) = (to_snapshot(&cutover)?, ChangeFinder::new(cutover)?);
+        let writer = self.lock_source()?;
+        let changes =
+            finder.advance(writer.head())?.ok_or_else(|| MigrateError::SchemaChanged { name: name.clone() })?;
+        let atomic = Atomic::begin(&target, self.vfs, true)?;
+        let lost =
+            Undo { plan: &plan, cutover: &old, head: &to_snapshot(writer.head())?, target: &target }.run(&changes)?;
+        if !lost.is_empty() {
+            return Err(MigrateError::LostWrites(lost));
+        }
+        atomic.commit_merge(writer.head())?;
+        writer.fast_forward(&store.newest_snapshot(before.branch())?.1)?;
+        Ok(())
+    }
+
+    fn lock_source(&self) -> Result<BranchWriter> {
+        let stop = || !(self.observer.should_continue)();
+        Ok(BranchWriter::lock(self.vfs.process(), &self.record.store, self.record.source, LOCK_TIMEOUT, &stop)?)
+    }
+
+    /// Creates a branch of the source, in place of any earlier one, and returns its snapshot.
+    fn fork(&self, name: &str, at: Option<Version>) -> Result<Snapshot> {
+        self.drop_branch(name)?;
+        let (store, refs) = (&self.record.store, self.record.store.refs());
+        let branch =
+            refs.create_branch(name, &refs.branch_by_id(self.record.source)?.name, at.map(VersionRef::Version))?;
+        Ok(store.newest_snapshot(branch.id)?.1)
+    }
+
+    fn drop_branch(&self, name: &str) -> Result<()> {
+        let store = &self.record.store;
+        Ok(find_branch(store, name)?.map_or(Ok(()), |_| store.refs().drop_branch(name))?)
+    }
+
+    fn untag(&self) -> Result<()> {
+        let (refs, name) = (self.record.store.refs(), Record::work_branch(&self.record.name));
+        Ok(if refs.tags()?.iter().any(|tag| tag.name == name) { refs.drop_tag(&name) } else { Ok(()) }?)
+    }
+}
+
+fn plan(script: &str, source: &Snapshot) -> Result<Plan> {
+    Plan::new(script, &to_snapshot(source)?, &*schema_of(source)?)
+}
+
+/// Returns true if the statement's time depends on the number of rows.
+fn is_long(statement: &Statement) -> bool {
+    matches!(statement.action, Action::Copy(_) | Action::Update(_) | Action::Delete(_) | Action::Index(_))
+}
+
+/// Estimates the instructions of a statement, as if it ran half of its program for each row.
+fn estimate_steps(db: &Connection, statement: &Statement) -> f64 {
+    let table = match &statement.action {
+        Action::Index(table) => table,
+        _ => statement.tables()[0],
+    };
+    let estimate = || {
+        let count = format!("SELECT count(*) FROM {}", maniac_sqlite_format::quote_identifier(table));
+        let instructions = db.prepare(&format!("EXPLAIN {}", statement.sql))?.query_map([], |_| Ok(()))?.count();
+        db.query_row(&count, [], |row| Ok(row.get::<_, f64>(0)? * instructions as f64 / 2.0))
+    };
+    // The statement itself reports any error.
+    estimate().unwrap_or(f64::INFINITY).max(1.0)
+}

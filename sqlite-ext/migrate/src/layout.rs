@@ -1,0 +1,172 @@
+//! The statements that move a table's rows between two connections.
+
+use maniac_base::Value;
+use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::{base_value, sql_value};
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, Row, Statement, params_from_iter};
+
+use crate::error::{MigrateError, Result};
+use crate::script::ROWID_NAMES;
+
+/// The values of a row's key.
+pub type Key = Vec<Value<'static>>;
+
+pub struct Column {
+    pub name: String,
+    pub is_not_null: bool,
+    is_in_key: bool,
+}
+
+/// The columns and the key of a table.
+pub struct Layout {
+    pub name: String,
+    /// The columns that are not generated.
+    pub columns: Vec<Column>,
+    /// The index of the INTEGER PRIMARY KEY.
+    pub id: Option<usize>,
+    /// A name of the rowid, unless the table is WITHOUT ROWID.
+    rowid: Option<String>,
+    /// True if the rowid is copied as a first value, because no column holds it.
+    copies_rowid: bool,
+}
+
+impl Layout {
+    /// Reads the table that `name` refers to. `keeps_rowids` is false if its hidden rowids are
+    /// arbitrary.
+    pub fn read(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Layout> {
+        let mut query = db.prepare("SELECT name, \"notnull\", pk > 0, hidden FROM pragma_table_xinfo(?)")?;
+        let all = query.query_map([name], |row| {
+            Ok((Column { name: row.get(0)?, is_not_null: row.get(1)?, is_in_key: row.get(2)? }, row.get::<_, u8>(3)?))
+        })?;
+        let all: Vec<(Column, u8)> = all.collect::<Result<_, _>>()?;
+        let free =
+            ROWID_NAMES.iter().find(|rowid| all.iter().all(|(column, _)| !column.name.eq_ignore_ascii_case(rowid)));
+        let free = free.ok_or_else(|| MigrateError::HiddenRowid { table: name.to_owned() })?;
+        let rowid =
+            db.prepare(&format!("SELECT {free} FROM {}", quote_identifier(name))).is_ok().then(|| free.to_string());
+        let columns: Vec<Column> =
+            all.into_iter().filter(|(_, hidden)| *hidden == 0).map(|(column, _)| column).collect();
+        let has_key_index: bool =
+            db.query_row("SELECT count(*) FROM pragma_index_list(?) WHERE origin = 'pk'", [name], |row| row.get(0))?;
+        let id = columns.iter().position(|column| column.is_in_key).filter(|_| rowid.is_some() && !has_key_index);
+        let copies_rowid = keeps_rowids && rowid.is_some() && id.is_none();
+        Ok(Layout { name: name.to_owned(), columns, id, rowid, copies_rowid })
+    }
+
+    /// Returns true if a row has the same key wherever it is copied to.
+    pub fn has_stable_key(&self) -> bool {
+        self.copies_rowid || self.id.is_some() || self.rowid.is_none()
+    }
+
+    /// Returns true if the key is a rowid that no column holds.
+    pub fn has_hidden_key(&self) -> bool {
+        self.copies_rowid
+    }
+
+    pub fn quoted_name(&self) -> String {
+        quote_identifier(&self.name)
+    }
+
+    /// Returns the quoted names of the copied values.
+    pub fn values(&self) -> Vec<String> {
+        let rowid = self.rowid.clone().filter(|_| self.copies_rowid);
+        rowid.into_iter().chain(self.columns.iter().map(|column| quote_identifier(&column.name))).collect()
+    }
+
+    /// Returns the quoted names that a [`Key`] has values for.
+    pub fn key(&self) -> Vec<String> {
+        let declared =
+            self.columns.iter().filter(|column| column.is_in_key).map(|column| quote_identifier(&column.name));
+        self.rowid.clone().map_or_else(|| declared.collect(), |rowid| vec![rowid])
+    }
+
+    /// Returns a condition on the key. It also tells apart keys that only a column's collation
+    /// equates.
+    pub fn has_key(&self) -> String {
+        is_exactly(&self.key())
+    }
+
+    pub fn select_all<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
+        db.prepare(&format!("SELECT {} FROM {}", self.values().join(", "), self.quoted_name()))
+    }
+
+    pub fn select_by_key<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
+        db.prepare(&format!("SELECT {} FROM {} WHERE {}", self.values().join(", "), self.quoted_name(), self.has_key()))
+    }
+
+    pub fn insert<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
+        let values = self.values();
+        let marks = vec!["?"; values.len()].join(", ");
+        db.prepare(&format!("INSERT OR ABORT INTO {}({}) VALUES ({marks})", self.quoted_name(), values.join(", ")))
+    }
+
+    /// Prepares the deletion of one row that has exactly the bound values.
+    pub fn delete_by_values<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
+        let (table, condition) = (self.quoted_name(), is_exactly(&self.values()));
+        db.prepare(&match &self.rowid {
+            Some(rowid) => {
+                format!("DELETE FROM {table} WHERE {rowid} = (SELECT {rowid} FROM {table} WHERE {condition})")
+            }
+            None => format!("DELETE FROM {table} WHERE {condition}"),
+        })
+    }
+
+    pub fn delete_keys<'k>(&self, db: &Connection, keys: impl IntoIterator<Item = &'k Key>) -> rusqlite::Result<()> {
+        let mut delete = db.prepare(&format!("DELETE FROM {} WHERE {}", self.quoted_name(), self.has_key()))?;
+        keys.into_iter().try_for_each(|key| delete.execute(params_from_iter(key.iter().map(sql_value))).map(drop))
+    }
+
+    pub fn copy_keys<'k>(
+        &self,
+        from: &Connection,
+        to: &Connection,
+        keys: impl IntoIterator<Item = &'k Key>,
+    ) -> rusqlite::Result<()> {
+        let (mut select, mut insert) = (self.select_by_key(from)?, self.insert(to)?);
+        keys.into_iter().try_for_each(|key| {
+            select.query_row(params_from_iter(key.iter().map(sql_value)), |row| pass(row, &mut insert)).map(drop)
+        })
+    }
+
+    pub fn copy_all(&self, from: &Connection, to: &Connection) -> rusqlite::Result<()> {
+        let mut insert = self.insert(to)?;
+        self.select_all(from)?.query_map([], |row| pass(row, &mut insert))?.try_for_each(|inserted| inserted.map(drop))
+    }
+
+    /// Describes a row of [`Layout::select_all`] by its key, or by all values if it has none.
+    pub fn describe(&self, row: &Row<'_>) -> String {
+        let (mut object, has_key) =
+            (maniac_base::JsonObject::default(), self.columns.iter().any(|column| column.is_in_key));
+        for (n, column) in self.columns.iter().enumerate().filter(|(_, column)| column.is_in_key || !has_key) {
+            object.add(&column.name, &base_value(row.get_ref_unwrap(n + usize::from(self.copies_rowid))));
+        }
+        object.finish()
+    }
+
+    pub fn describe_key(&self, db: &Connection, key: &Key) -> rusqlite::Result<String> {
+        self.select_by_key(db)?.query_row(params_from_iter(key.iter().map(sql_value)), |row| Ok(self.describe(row)))
+    }
+}
+
+/// Compares columns with numbered parameters. The first comparison can use indexes.
+fn is_exactly(columns: &[String]) -> String {
+    let list = |item: &dyn Fn(&str, usize) -> String| {
+        columns.iter().zip(1..).map(|(name, n)| item(name, n)).collect::<Vec<_>>().join(", ")
+    };
+    let (names, marks) = (list(&|name, _| name.to_owned()), list(&|_, n| format!("?{n}")));
+    let (exact, exact_marks) = (
+        list(&|name, _| format!("+{name} COLLATE BINARY, typeof({name})")),
+        list(&|_, n| format!("?{n}, typeof(?{n})")),
+    );
+    format!("({names}) IS ({marks}) AND ({exact}) IS ({exact_marks})")
+}
+
+/// Runs a statement with the values of a row, and returns the number of changed rows.
+pub fn pass(row: &Row<'_>, statement: &mut Statement<'_>) -> rusqlite::Result<usize> {
+    statement.execute(params_from_iter(values_of(row).map(ToSqlOutput::Borrowed)))
+}
+
+pub fn values_of<'r>(row: &'r Row<'_>) -> impl Iterator<Item = ValueRef<'r>> {
+    (0..row.as_ref().column_count()).map(|n| row.get_ref_unwrap(n))
+}

@@ -1,0 +1,102 @@
+//! Tests scripts and plans on plain databases. `sqlite-ext/src/tests.rs` has whole migrations.
+
+use maniac_history::{Encoding, Schema, SchemaRow};
+use maniac_system_sqlite::database;
+
+use crate::plan::Plan;
+use crate::script::{Action, Copy, Statement, parse};
+
+fn summary(statement: &Statement) -> String {
+    let action = match &statement.action {
+        Action::Other => "other".to_owned(),
+        Action::Index(table) => format!("index {table}"),
+        Action::Define(table) => format!("define {table}"),
+        Action::Rename { from, to } => format!("rename {from} {to}"),
+        Action::Drop(table) => format!("drop {table}"),
+        Action::Update(table) => format!("update {table}"),
+        Action::Delete(table) => format!("delete {table}"),
+        Action::Insert(table) => format!("insert {table}"),
+        Action::Copy(Copy { source, target, columns, selected, .. }) => {
+            let selected = Vec::from_iter(selected.iter().map(|name| name.as_deref().unwrap_or("?"))).join(" ");
+            format!("copy {source}({selected}) {target}({})", columns.as_deref().unwrap_or_default().join(" "))
+        }
+    };
+    if statement.has_foreign_keys { action + " with keys" } else { action }
+}
+
+#[test]
+fn statements_are_classified() {
+    database("");
+    for (script, expected) in [
+        ("CREATE TEMP TABLE IF NOT EXISTS [A b](x); ALTER TABLE main.T ADD y", "define a b; define t"),
+        ("CREATE UNIQUE INDEX i ON `T`(a) WHERE a; DROP INDEX i; ANALYZE", "index t; other; other"),
+        (r#"ALTER TABLE "a""b" RENAME TO 'U'; ALTER TABLE u RENAME a TO b"#, r#"rename a"b u; define u"#),
+        ("CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT ';'; DELETE FROM u; END;; DROP TABLE u", "other; drop u"),
+        ("UPDATE OR ABORT t SET a = b IS DISTINCT FROM 1; DELETE FROM t WHERE a IN (1)", "update t; delete t"),
+        ("REPLACE INTO t VALUES (date()); INSERT INTO u DEFAULT VALUES", "insert t; insert u"),
+        ("INSERT INTO t SELECT 1", "insert t"),
+        (r#"INSERT INTO u(A, b, c) SELECT "Id", CAST(x.a AS INT) AS b, 'c' FROM t x"#, "copy t(id a ?) u(a b c)"),
+        ("CREATE TABLE u AS SELECT t.*, key, a + 1 FROM t WHERE a ORDER BY a", "copy t(* key ?) u()"),
+        ("PRAGMA foreign_keys = ON; BEGIN; PRAGMA foreign_keys = 0; DROP TABLE t; END", "drop t with keys"),
+        ("PRAGMA foreign_keys(1); PRAGMA foreign_keys = 'OFF'; DROP TABLE t", "drop t"),
+        ("PRAGMA foreign_keys = no; DROP TABLE t; PRAGMA foreign_keys = FALSE; DROP TABLE u", "drop t; drop u"),
+        ("SAVEPOINT s; PRAGMA journal_mode = DELETE; PRAGMA main.user_version = -2; RELEASE s", "other"),
+    ] {
+        assert_eq!(Vec::from_iter(parse(script).expect(script).iter().map(summary)).join("; "), expected);
+    }
+}
+
+#[test]
+fn a_script_that_does_not_work_row_by_row_is_refused() {
+    let db = database(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, a); CREATE TABLE u(a); CREATE TABLE c(t REFERENCES t);
+         CREATE TRIGGER g AFTER UPDATE ON c BEGIN SELECT 1; END",
+    );
+    let mut objects = db.prepare("SELECT rowid, * FROM sqlite_master").unwrap();
+    let objects = objects.query_map([], |row| {
+        let (rowid, kind, name, table_name, root, sql) = row.try_into()?;
+        Ok(SchemaRow { rowid, kind, name, table_name, root, sql })
+    });
+    let schema = Schema::from_rows(Vec::from_iter(objects.unwrap().map(Result::unwrap)), Encoding::Utf8).unwrap();
+    for (script, reason) in [
+        ("UPDATE t SET a = 1 + (SELECT 1)", "subquery"),
+        ("UPDATE t SET a = u.a FROM u", "subquery"),
+        ("DELETE FROM t WHERE a IN u", "subquery"),
+        ("WITH x AS (VALUES (1)) DELETE FROM t", "subquery"),
+        ("INSERT INTO u VALUES ((SELECT a FROM t))", "subquery"),
+        ("INSERT INTO u VALUES (1) UNION SELECT a FROM t", "subquery"),
+        ("INSERT INTO u SELECT 1 UNION SELECT a FROM t", "subquery"),
+        ("INSERT INTO u WITH t AS (VALUES (1)) SELECT * FROM t", "subquery"),
+        ("INSERT INTO u SELECT a FROM U", "subquery"),
+        ("INSERT INTO u SELECT a FROM t, c", "subquery"),
+        ("INSERT INTO u SELECT a FROM (t JOIN c)", "subquery"),
+        ("INSERT INTO u SELECT value FROM json_each('[]')", "subquery"),
+        ("INSERT INTO u SELECT DISTINCT a FROM t", "combines"),
+        ("INSERT INTO u SELECT a FROM t GROUP BY a", "combines"),
+        ("INSERT INTO u SELECT a FROM t LIMIT 1", "combines"),
+        ("INSERT INTO u SELECT a FROM t EXCEPT VALUES (1)", "combines"),
+        ("INSERT INTO u SELECT lag(a) OVER () FROM t", "combines"),
+        ("DELETE FROM t LIMIT 1", "combines"),
+        ("INSERT INTO u SELECT count(DISTINCT a) FROM t", "aggregate"),
+        ("REPLACE INTO u SELECT a FROM t", "IGNORE"),
+        ("INSERT INTO u SELECT a FROM t WHERE 1 ON CONFLICT DO NOTHING", "IGNORE"),
+        ("UPDATE OR IGNORE t SET a = 1", "IGNORE"),
+        ("UPDATE t SET a = date()", "current time"),
+        ("UPDATE t SET a = random()", "random"),
+        ("INSERT INTO t(a) SELECT a FROM u", "new ids"),
+        ("UPDATE c SET t = 1", "fires a trigger"),
+        ("PRAGMA foreign_keys = ON; DROP TABLE t", "foreign keys are enforced"),
+        ("CREATE VIRTUAL TABLE v USING fts5(a)", "virtual table"),
+        ("PRAGMA page_size = 512", "this pragma"),
+        ("BEGIN; ROLLBACK", "statement 2 (ROLLBACK) cannot run online: a script can only have"),
+        ("EXPLAIN DELETE FROM t", "can only have"),
+        ("ALTER TABLE t MODIFY a", "syntax error"),
+        ("DROP TABLE gone", "no such table"),
+        ("UPDATE t SET a = 'open", "not closed"),
+        ("BEGIN; COMMIT", "no statement"),
+    ] {
+        let error = Plan::new(script, &db, &schema).err().expect(script);
+        assert!(error.to_string().contains(reason), "{script}: {error}");
+        assert_eq!(error.kind(), maniac_base::Kind::Input);
+    }
+}

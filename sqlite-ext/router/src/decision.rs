@@ -1,0 +1,208 @@
+//! Decides where one execution of a statement runs, and runs it if that is a mirror.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use maniac_base::{PageNo, Version};
+use maniac_route::protocol::{Answer, Cell, Refusal, Request, Tier};
+use maniac_route::{Choice, Engine, Program, Stage, StatementText, Work, estimate_work};
+use maniac_sqlite_format::{Database, Encoding};
+use maniac_sqlite_host::{HostError, Vfs};
+use parking_lot::Mutex;
+use rusqlite::Connection;
+use serde_json::json;
+
+use crate::environment::{ProgressCheck, compile, describe, holds_snapshot, while_reading};
+use crate::error::Result;
+use crate::state::RouterState;
+
+/// The offset of the schema cookie in a database's header.
+const SCHEMA_COOKIE: usize = 40;
+/// A query waits for a lagging mirror for half of its expected gain, but no longer than this.
+const MAX_WAIT_MS: f64 = 1000.0;
+const MAX_WAIT_WITH_HINT: Duration = Duration::from_secs(10);
+/// A query in the mirror is cancelled after this time plus a multiple of its cost in the store.
+const MIN_TIMEOUT_MS: f64 = 1000.0;
+const TIMEOUT_FACTOR: f64 = 2.0;
+/// A refused query is tried again after this multiple of the time that the attempt has wasted.
+const RETRY_FACTOR: u32 = 200;
+
+/// A connection at the moment at which it routes a statement.
+pub struct Router<'c> {
+    /// The connection.
+    pub db: &'c Connection,
+    /// The VFS of its store.
+    pub vfs: &'c dyn Vfs,
+    /// It is never locked while a statement runs, because that may route another query.
+    pub state: Arc<Mutex<RouterState>>,
+    /// True if the store is an attached database.
+    pub is_attached: bool,
+    /// True if the connection has a write transaction open.
+    pub is_writing: bool,
+    /// True if the connection sees no later commits.
+    pub is_at_fixed_version: bool,
+}
+
+/// The route of one execution.
+pub struct Decision {
+    pub(crate) choice: Choice,
+    /// `None` if a rule keeps the statement in SQLite, whatever the mirror's state.
+    pub(crate) work: Option<Work>,
+    /// The tier of the mirror that is up, if the decision has looked for one.
+    pub(crate) tier: Option<Tier>,
+    pub(crate) is_hinted: bool,
+    shape: u64,
+    version: Version,
+}
+
+impl Decision {
+    fn by_rule(reason: &str, costs: Option<[f64; 2]>) -> Decision {
+        Decision {
+            choice: Choice::store(reason, costs),
+            work: None,
+            tier: None,
+            is_hinted: false,
+            shape: 0,
+            version: Version(0),
+        }
+    }
+
+    /// Decides without asking the mirror. The caller holds a read transaction, unless the text has
+    /// a rule.
+    ///
+    /// # Errors
+    /// `Sql` if the statement does not compile, or `Store`.
+    pub fn new(router: &Router<'_>, text: &StatementText<'_>, parameters: &[Cell]) -> Result<Decision> {
+        if let Some(reason) = text.store_rule() {
+            return Ok(Decision::by_rule(reason, None));
+        }
+        if router.is_attached {
+            return Ok(Decision::by_rule("the store is not the main database", None));
+        }
+        if router.is_writing {
+            return Ok(Decision {
+                work: Some(Work::default()),
+                ..Decision::by_rule("it is in a write transaction", None)
+            });
+        }
+        let snapshot = router.vfs.snapshot(router.db)?;
+        let pages = Database::open(&snapshot).map_err(HostError::from)?;
+        let Some(pages) = pages.filter(|pages| pages.header().encoding == Encoding::Utf8) else {
+            return Ok(Decision::by_rule("the database is empty or uses UTF-16", None));
+        };
+        let program = cached_program(router, text.sql(), &pages)?;
+        if let Some(reason) = program.store_rule() {
+            return Ok(Decision::by_rule(reason, None));
+        }
+        let (work, shape, is_hinted) =
+            (estimate_work(&program, &pages, parameters), text.shape(), text.hint().is_some());
+        let mut state = router.state.lock();
+        if program.is_point_read() && !is_hinted {
+            return Ok(Decision::by_rule("it is a point read", state.estimator.choose(shape, &work).costs));
+        }
+        let tier = state.client.tier().inspect(|tier| state.estimator.set_tier(*tier));
+        let estimated = state.estimator.choose(shape, &work);
+        let choice = match state.refusals.get(&shape) {
+            _ if tier.is_none() => Choice::store("no mirror with routing := true is up", estimated.costs),
+            _ if is_hinted => Choice {
+                engine: Engine::Mirror,
+                stage: Stage::Rule,
+                reason: "a hint asks for the mirror".into(),
+                ..estimated
+            },
+            Some((reason, retry)) if Instant::now() < *retry => Choice::store(reason, estimated.costs),
+            _ => estimated,
+        };
+        Ok(Decision { choice, work: Some(work), tier, is_hinted, shape, version: snapshot.version() })
+    }
+
+    /// Sends the query to the mirror if that is the choice. A refusal changes the choice.
+    ///
+    /// # Errors
+    /// `Sql` if the wait for the mirror is interrupted.
+    pub fn ask_mirror(
+        &mut self,
+        router: &Router<'_>,
+        sql: &str,
+        parameters: &[Cell],
+        is_dry_run: bool,
+    ) -> Result<Option<Answer>> {
+        let (Engine::Mirror, Some(tier), Some([store_ms, mirror_ms])) =
+            (self.choice.engine, self.tier, self.choice.costs)
+        else {
+            return Ok(None);
+        };
+        let (db, start) = (router.db, Instant::now());
+        let outcome = match describe(db, sql, parameters) {
+            Ok(Ok(query)) => {
+                let gain = Duration::from_secs_f64(((store_ms - mirror_ms) / 2.0).clamp(0.0, MAX_WAIT_MS) / 1e3);
+                let max_wait = if self.is_hinted { MAX_WAIT_WITH_HINT } else { gain };
+                let is_pinned = holds_snapshot(db) || router.is_at_fixed_version;
+                let request = Request { query, version: self.version.0, is_pinned, max_wait, is_dry_run };
+                let is_overdue =
+                    || !self.is_hinted && millis(start.elapsed()) > MIN_TIMEOUT_MS + TIMEOUT_FACTOR * store_ms;
+                let (mut client, mut progress) = (router.state.lock().client, ProgressCheck::new(db));
+                let outcome = client.query(tier, &request, &mut || progress.should_continue() && !is_overdue());
+                progress.finish()?;
+                router.state.lock().client = client;
+                outcome
+            }
+            Ok(Err(reason)) => Err(Refusal::Unsupported(reason.into())),
+            Err(error) => Err(Refusal::Unsupported(error.to_string())),
+        };
+        let (Refusal::Unavailable(reason) | Refusal::Unsupported(reason)) = match &outcome {
+            Ok(_) => return Ok(outcome.ok()),
+            Err(refusal) => refusal,
+        };
+        self.choice = Choice::store(reason, self.choice.costs);
+        if matches!(outcome, Err(Refusal::Unsupported(_))) && !is_dry_run && !router.vfs.is_interrupted(db) {
+            router.state.lock().refusals.put(self.shape, (reason.clone(), start + start.elapsed() * RETRY_FACTOR));
+        }
+        Ok(None)
+    }
+
+    /// Logs the execution. `engine_time` is the part of `elapsed` that the chosen engine needed for
+    /// all rows, if the caller has read them all.
+    pub fn record(self, router: &Router<'_>, sql: String, elapsed: Duration, engine_time: Option<Duration>) {
+        let mut state = router.state.lock();
+        if let (Some(work), Some(time), Some(_)) = (self.work, engine_time, self.tier) {
+            state.estimator.observe(self.shape, &work, self.choice.engine, millis(time));
+        }
+        state.record(sql, self.choice, millis(elapsed));
+    }
+}
+
+/// Returns the JSON object of `maniac_route`. A mirror that is chosen confirms that it can
+/// translate the query.
+///
+/// # Errors
+/// Fails as [`Decision::new`] and [`Decision::ask_mirror`] do.
+pub fn explain(router: &Router<'_>, sql: &str, parameters: &[Cell]) -> Result<String> {
+    let text = StatementText::new(sql);
+    let decide = || Decision::new(router, &text, parameters);
+    let mut decision = if text.store_rule().is_some() { decide() } else { while_reading(router.db, decide) }?;
+    decision.ask_mirror(router, sql, parameters, true)?;
+    let (Choice { engine, stage, reason, costs }, tier) = (decision.choice, router.state.lock().client.tier());
+    let rounded = |ms: f64| (ms * 1e3).round() / 1e3;
+    let [store_ms, mirror_ms] = [0, 1].map(|engine| costs.map(|costs| rounded(costs[engine])));
+    let object = json!({
+        "route": engine.name(), "reason": reason, "stage": stage.name(), "store_ms": store_ms, "mirror_ms": mirror_ms,
+        "tier": tier.map(Tier::name),
+    });
+    Ok(object.to_string())
+}
+
+fn cached_program(router: &Router<'_>, sql: &str, pages: &Database<'_>) -> Result<Arc<Program>> {
+    let header = pages.page(PageNo(1), PageNo(1), 0).map_err(HostError::from)?;
+    let cookie = std::array::from_fn(|index| header[SCHEMA_COOKIE + index]);
+    if let Some((_, program)) = router.state.lock().programs.get(sql).filter(|cached| cached.0 == cookie).cloned() {
+        return Ok(program);
+    }
+    let program = Arc::new(compile(router.db, sql, &[])?.0);
+    router.state.lock().programs.put(sql.to_string(), (cookie, program.clone()));
+    Ok(program)
+}
+
+fn millis(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e3
+}

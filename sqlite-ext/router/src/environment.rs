@@ -1,0 +1,99 @@
+//! Asks the connection for a statement's plan, and for the state on which its result depends.
+
+#![allow(unsafe_code)]
+
+use maniac_route::protocol::{Cell, Query};
+use maniac_route::{Instruction, Parameterized, Program, StatementText};
+use rusqlite::{Connection, Result, Row, Statement, ffi};
+
+use crate::values::{bind, cell_of, parameter_names};
+
+/// Runs `work` in a read transaction, in which the connection has the current schema.
+pub fn while_reading<T, E: From<rusqlite::Error>>(
+    db: &Connection,
+    work: impl FnOnce() -> Result<T, E>,
+) -> Result<T, E> {
+    db.query_row("SELECT count(*) FROM main.sqlite_master WHERE 0", [], |_| Ok(work()))?
+}
+
+/// Returns true if the snapshot outlasts the calling statement, because a transaction or another
+/// statement is open.
+pub fn holds_snapshot(db: &Connection) -> bool {
+    // SAFETY: the connection is open, and its statements are not finalized during the iteration.
+    let running = unsafe {
+        let next = |statement| Some(ffi::sqlite3_next_stmt(db.handle(), statement)).filter(|next| !next.is_null());
+        let statements = std::iter::successors(next(std::ptr::null_mut()), |statement| next(*statement));
+        statements.filter(|statement| ffi::sqlite3_stmt_busy(*statement) != 0).count()
+    };
+    running > 1 || !db.is_autocommit()
+}
+
+/// Notices an interrupt while a mirror works, and lets the application's progress handler run.
+pub struct ProgressCheck<'c> {
+    db: &'c Connection,
+    /// SQLite counts the instructions of all its runs towards the handler's interval.
+    statement: Option<Statement<'c>>,
+    outcome: Result<()>,
+}
+
+impl<'c> ProgressCheck<'c> {
+    const LOOP: &'static str =
+        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n LIMIT 2000) SELECT count(*) FROM n";
+
+    pub fn new(db: &'c Connection) -> ProgressCheck<'c> {
+        ProgressCheck { db, statement: None, outcome: Ok(()) }
+    }
+
+    pub fn should_continue(&mut self) -> bool {
+        let statement = self.statement.take().map_or_else(|| self.db.prepare(Self::LOOP), Ok);
+        self.outcome = statement.and_then(|statement| self.statement.insert(statement).query_row([], |_| Ok(())));
+        self.outcome.is_ok()
+    }
+
+    /// Returns the error that has ended the wait, if any.
+    pub fn finish(self) -> Result<()> {
+        self.outcome
+    }
+}
+
+/// Returns SQLite's plan for these parameters, and the names of the parameters.
+pub fn compile(db: &Connection, sql: &str, parameters: &[Cell]) -> Result<(Program, Vec<String>)> {
+    let mut statement = db.prepare(&format!("EXPLAIN {sql}"))?;
+    bind(&mut statement, parameters)?;
+    let instruction = |row: &Row<'_>| {
+        let text = |column: usize| row.get_ref(column).ok().and_then(|value| value.as_str().ok()).unwrap_or_default();
+        Ok(Instruction::new(text(1), [row.get(2)?, row.get(3)?, row.get(4)?], || text(5)))
+    };
+    let program = Program(statement.raw_query().mapped(instruction).collect::<Result<_>>()?);
+    Ok((program, parameter_names(&statement)))
+}
+
+/// Describes a query for a mirror, or returns the reason why only this connection can answer it.
+pub fn describe(db: &Connection, sql: &str, parameters: &[Cell]) -> Result<Result<Query, &'static str>> {
+    // A cached plan is good enough for costs, but ties are decided by the plan of this execution.
+    let (text, (program, names)) = (StatementText::new(sql), compile(db, sql, parameters)?);
+    if let Some(reason) = program.store_rule() {
+        return Ok(Err(reason));
+    }
+    if texts(db, "SELECT name FROM temp.sqlite_master")?.iter().any(|name| text.mentions(name)) {
+        return Ok(Err("it names a temporary object"));
+    }
+    let Parameterized { sql, constants } = text.parameterized(&names);
+    let list: String = constants.iter().flat_map(|constant| [", ", constant]).collect();
+    let mut statement = db.prepare(&format!("SELECT 'É' < 'é' COLLATE NOCASE AND 'z' < 'É' COLLATE NOCASE{list}"))?;
+    bind(&mut statement, parameters)?;
+    let mut rows = statement.raw_query();
+    let Some(row) = rows.next()?.filter(|row| row.get(0) == Ok(true)) else {
+        return Ok(Err("the connection has its own definition of NOCASE"));
+    };
+    let mut parameters = parameters.to_vec();
+    parameters.resize(names.len(), Cell::Null);
+    parameters.extend((1..=constants.len()).map(|column| cell_of(row.get_ref_unwrap(column))));
+    // `PRAGMA case_sensitive_like` also defines a function.
+    let custom_functions = texts(db, "SELECT name FROM main.pragma_function_list WHERE NOT builtin")?;
+    Ok(Ok(Query { sql, parameters, custom_functions, input_order: program.input_order() }))
+}
+
+fn texts(db: &Connection, sql: &str) -> Result<Vec<String>> {
+    db.prepare(sql)?.query_map([], |row| Ok(row.get::<_, String>(0)?.to_ascii_lowercase()))?.collect()
+}

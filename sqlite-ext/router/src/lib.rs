@@ -1,0 +1,22 @@
+//! Routes a connection's queries to SQLite or to a mirror. See docs/design/096-query-routing.md.
+//!
+//! ```text
+//!   maniac_route_sql(query) ── a SELECT from a virtual table with the query's columns
+//!                                 │ at each execution
+//!   maniac_route(query) ──────> Decision ── a mirror, or else the query itself in SQLite
+//! ```
+
+#![warn(missing_docs)]
+
+mod decision;
+mod environment;
+mod error;
+mod rewrite;
+mod state;
+mod values;
+
+pub use decision::{Decision, Router, explain};
+pub use error::RouterError;
+pub use rewrite::{PACK, rewrite, signature};
+pub use state::{LoggedQuery, RouterState};
+pub use values::{bind, cell_of, output_of};

@@ -1,0 +1,79 @@
+//! Rewrites a query into one that is routed whenever it is executed.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use maniac_route::{Choice, Engine, Stage, StatementText};
+use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::HostError;
+use rusqlite::{Connection, Statement};
+
+use crate::decision::{Decision, Router};
+use crate::environment::while_reading;
+use crate::error::Result;
+use crate::values::parameter_names;
+
+/// The function that appends its further arguments to the packed cells in its first one.
+pub const PACK: &str = "_maniac_pack";
+/// A query that is cheaper than this in SQLite gains nothing from a mirror.
+const MIN_ROUTED_MS: f64 = 0.2;
+/// If SQLite is faster for a result of this size, observing its time is not worth a copy of it.
+const MAX_OBSERVED_VALUES: f64 = 10_000.0;
+/// SQLite limits the arguments of a function, and the nesting of calls.
+const PARAMETERS_PER_CALL: usize = 100;
+const MAX_PARAMETERS: usize = 1000;
+/// SQLite's default limit for the columns of a table, less the hidden ones.
+const MAX_COLUMNS: usize = 1997;
+
+/// Returns the name of the virtual table whose columns have these declared types.
+type TableFor<'t> = &'t dyn Fn(Vec<String>) -> Result<String, HostError>;
+
+/// Returns the statement to run in place of `sql`, which has the same parameters and columns.
+///
+/// It is `None` if `sql` belongs in SQLite, and `sql` itself if that holds only at this moment. An
+/// invalid statement is returned too, so that the caller gets SQLite's own error for it.
+/// `router` is called only if the text does not decide.
+pub fn rewrite<'c>(
+    db: &Connection,
+    sql: &str,
+    router: impl FnOnce() -> Result<Router<'c>, HostError>,
+    table_for: TableFor<'_>,
+) -> Option<String> {
+    let text = StatementText::new(sql);
+    if text.store_rule().is_some() {
+        return None;
+    }
+    let rewritten = while_reading(db, || match Decision::new(&router()?, &text, &[])? {
+        Decision { work: None, .. } => Ok(None),
+        Decision { choice: Choice { costs: Some([..MIN_ROUTED_MS, _]), .. }, is_hinted: false, .. } => Ok(None),
+        Decision {
+            work: Some(work),
+            choice: Choice { engine: Engine::Store, stage: Stage::Cost | Stage::Model, .. },
+            ..
+        } if work.result_values > MAX_OBSERVED_VALUES => Ok(None),
+        Decision { tier: None, .. } => Ok(Some(sql.to_string())),
+        _ => select_from_table(db, sql, table_for),
+    });
+    rewritten.unwrap_or_else(|_| Some(sql.to_string()))
+}
+
+fn select_from_table(db: &Connection, sql: &str, table_for: TableFor<'_>) -> Result<Option<String>> {
+    let statement = db.prepare(sql)?;
+    let (columns, parameters) = (statement.columns(), parameter_names(&statement));
+    if parameters.len() > MAX_PARAMETERS || columns.len() > MAX_COLUMNS {
+        return Ok(None);
+    }
+    let table = table_for(columns.iter().map(|column| column.decl_type().unwrap_or_default().to_string()).collect())?;
+    let list =
+        columns.iter().enumerate().map(|(index, column)| format!("c{index} AS {}", quote_identifier(column.name())));
+    let pack = |packed, chunk: &[String]| format!("{PACK}({packed}, {})", chunk.join(", "));
+    let packed = parameters.chunks(PARAMETERS_PER_CALL).fold("x''".to_string(), pack);
+    let (list, quoted) = (list.collect::<Vec<_>>().join(", "), sql.replace('\'', "''"));
+    Ok(Some(format!("SELECT {list} FROM main.{table}('{quoted}', {}, {packed})", signature(&statement))))
+}
+
+/// Returns a hash of the names and the declared types of a statement's columns.
+pub fn signature(statement: &Statement<'_>) -> i64 {
+    let mut hasher = DefaultHasher::new();
+    statement.columns().iter().for_each(|column| (column.name(), column.decl_type()).hash(&mut hasher));
+    (hasher.finish() >> 1) as i64
+}

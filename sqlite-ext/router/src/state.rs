@@ -1,0 +1,64 @@
+//! Holds what the router remembers for one connection.
+
+use std::collections::VecDeque;
+use std::num::NonZero;
+use std::sync::Arc;
+use std::time::Instant;
+
+use lru::LruCache;
+use maniac_base::BranchId;
+use maniac_route::protocol::{Address, Tier};
+use maniac_route::{Choice, Estimator, MirrorClient, Program};
+use maniac_store::Store;
+
+const CACHED_STATEMENTS: NonZero<usize> = NonZero::new(256).unwrap();
+const LOGGED_QUERIES: usize = 1000;
+
+/// One execution of a routed query.
+#[derive(Clone)]
+pub struct LoggedQuery {
+    /// The position in the connection's log, from 1.
+    pub id: i64,
+    /// The text of the query.
+    pub sql: String,
+    /// Where it ran, and why.
+    pub choice: Choice,
+    /// Its duration, including the decision.
+    pub elapsed_ms: f64,
+}
+
+/// The router's caches, estimates and log for one connection.
+pub struct RouterState {
+    pub(crate) client: MirrorClient,
+    pub(crate) estimator: Estimator,
+    /// The plan of each statement, with the schema cookie for which it was made.
+    pub(crate) programs: LruCache<String, ([u8; 4], Arc<Program>)>,
+    /// The reason why the mirror has refused a shape of query, and the time of the next attempt.
+    pub(crate) refusals: LruCache<u64, (String, Instant)>,
+    /// The last routed queries, newest first. String>,
+    pub log: VecDeque<LoggedQuery>,
+}
+
+impl RouterState {
+    /// Creates the state for a connection to a branch.
+    ///
+    /// # Errors
+    /// Fails if the store's directory cannot be examined.
+    pub fn new(store: &Store, branch: BranchId) -> std::io::Result<RouterState> {
+        let directory = store.disk().stat(store.path())?.identity;
+        Ok(RouterState {
+            client: MirrorClient::new(Address::new(&format!("{:032x}", store.id().0), directory, branch.0)),
+            estimator: Estimator::new(Tier::Native),
+            programs: LruCache::new(CACHED_STATEMENTS),
+            refusals: LruCache::new(CACHED_STATEMENTS),
+            log: VecDeque::new(),
+        })
+    }
+
+    /// Adds a query to the log, which lists the newest one first.
+    pub(crate) fn record(&mut self, sql: String, choice: Choice, elapsed_ms: f64) {
+        let id = self.log.front().map_or(1, |last| last.id + 1);
+        self.log.push_front(LoggedQuery { id, sql, choice, elapsed_ms });
+        self.log.truncate(LOGGED_QUERIES);
+    }
+}

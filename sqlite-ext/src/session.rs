@@ -1,0 +1,72 @@
+//! Holds a connection's database together with the state of its SQL functions.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use maniac_base::{BranchId, Kind};
+use maniac_follow::FileFollower;
+use maniac_merge::Conflict;
+use maniac_router::RouterState;
+use maniac_store::Store;
+use parking_lot::Mutex;
+use rusqlite::ffi;
+
+use crate::background_thread::BackgroundThread;
+use crate::errors::{VfsError, VfsResult};
+use crate::freshness::Freshness;
+use crate::vfs::{Database, Request};
+
+/// One connection's use of one store. It ends when SQLite closes or detaches the database.
+pub struct Session {
+    pub database: Database,
+    /// The conflicts of the last apply or merge.
+    pub conflicts: Vec<Conflict>,
+    /// The follower that `maniac_follow` or `follow=` has started on this connection.
+    pub follower: Option<FileFollower>,
+    /// Set if transactions must not begin while that follower is behind.
+    freshness: Option<Freshness>,
+    /// The thread that `maniac_sync` has started on this connection.
+    pub background_sync: Option<BackgroundThread>,
+    /// The name of the table for routed queries with each list of declared types.
+    pub routed_tables: HashMap<Vec<String>, String>,
+    router: Option<(Weak<Store>, Arc<Mutex<RouterState>>)>,
+}
+
+impl Session {
+    pub fn open(request: &Request) -> VfsResult<Session> {
+        let store = Database::open_store(request)?;
+        let following = request.follow.as_deref().map(|file| Freshness::follow(&store, file)).transpose()?;
+        let database = Database::open(store, request)?;
+        let sees_file = database.branch() == BranchId::MAIN && !database.is_at_fixed_version;
+        let (follower, freshness) = following.filter(|_| sees_file).unzip();
+        let (conflicts, routed_tables) = Default::default();
+        Ok(Session { database, conflicts, follower, freshness, background_sync: None, routed_tables, router: None })
+    }
+
+    /// Raises the lock level. A new transaction first waits for the follower of `follow=`.
+    pub fn lock(&mut self, level: i32, connection: Option<usize>) -> VfsResult<()> {
+        if let (Some(freshness), Some(follower)) = (&mut self.freshness, &self.follower)
+            && self.database.level() == ffi::SQLITE_LOCK_NONE
+        {
+            freshness.renew(self.database.store(), follower)?;
+        }
+        self.database.lock(level, connection)
+    }
+
+    /// Returns the router's state. It is created at first use, and again if the store is replaced.
+    pub fn router(&mut self) -> VfsResult<Arc<Mutex<RouterState>>> {
+        let store = self.database.store();
+        if let Some((_, state)) = self.router.as_ref().filter(|(known, _)| known.as_ptr() == Arc::as_ptr(store)) {
+            return Ok(state.clone());
+        }
+        let unavailable = |error| VfsError::new(Kind::Unavailable, error).context(store.path().display());
+        let state = RouterState::new(store, self.database.branch()).map_err(unavailable)?;
+        Ok(self.router.insert((Arc::downgrade(store), Arc::new(Mutex::new(state)))).1.clone())
+    }
+
+    /// Stops the threads first, so that the final upload includes their commits.
+    pub fn close(self) {
+        drop((self.background_sync, self.follower));
+        self.database.close();
+    }
+}

@@ -1,0 +1,259 @@
+//! The virtual tables through which routed queries return their rows.
+//!
+//! Drivers convert values by their declared types, so a connection gets one table for each list of
+//! types. Its arguments are the query, the signature of its columns, and its packed parameters.
+
+#![allow(unsafe_code)]
+
+use std::borrow::Cow;
+use std::ffi::{CStr, CString, c_int};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use maniac_base::Kind;
+use maniac_route::StatementText;
+use maniac_route::protocol::Cell;
+use maniac_router::{Decision, PACK, Router, bind, cell_of, output_of, signature};
+use maniac_sqlite_format::quote_identifier;
+use rusqlite::fallible_streaming_iterator::FallibleStreamingIterator;
+use rusqlite::functions::FunctionFlags;
+use rusqlite::types::ToSqlOutput;
+use rusqlite::vtab::{Context, Filters, IndexInfo, Module, VTab, VTabConfig, VTabConnection, VTabCursor};
+use rusqlite::{Connection, Error, Result, Rows, Statement, ffi};
+
+use crate::connection::{router_of, with_session};
+use crate::errors::{VfsError, VfsResult, catch_panic};
+
+const ARGUMENTS: usize = 3;
+
+/// Returns the name of the table whose columns `c0`, `c1` and so on have these declared types.
+pub fn for_types(db: &Connection, types: Vec<String>) -> VfsResult<String> {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    if let Some(name) = with_session(db, |session| Ok(session.routed_tables.get(&types).cloned()))? {
+        return Ok(name);
+    }
+    // A function cannot be registered again while a statement runs.
+    if db.prepare(&format!("SELECT {PACK}()")).is_err() {
+        db.create_scalar_function(
+            PACK,
+            -1,
+            FunctionFlags::SQLITE_DIRECTONLY | FunctionFlags::SQLITE_UTF8,
+            |context| {
+                Ok((1..context.len())
+                    .fold(context.get(0)?, |packed, index| cell_of(context.get_raw(index)).pack(packed)))
+            },
+        )?;
+    }
+    let name = format!("_maniac_routed_{}", COUNT.fetch_add(1, Ordering::Relaxed));
+    db.create_module(name.as_str(), const { &Module::<Table>::eponymous_only_module() }, Some(types.clone()))?;
+    with_session(db, |session| Ok(session.routed_tables.insert(types, name.clone())))?;
+    Ok(name)
+}
+
+#[repr(C)]
+struct Table {
+    /// Must be first.
+    base: ffi::sqlite3_vtab,
+    db: Connection,
+    columns: usize,
+}
+
+// SAFETY: the struct is `repr(C)` and begins with the base, as the trait requires.
+unsafe impl<'t> VTab<'t> for Table {
+    type Aux = Vec<String>;
+    type Cursor = Cursor<'t>;
+
+    fn connect(
+        db: &mut VTabConnection,
+        types: Option<&Vec<String>>,
+        _: &[u8],
+        _: &[u8],
+        _: &[u8],
+        _: &[&[u8]],
+    ) -> Result<(Cow<'static, CStr>, Self)> {
+        db.config(VTabConfig::DirectOnly)?;
+        let types = types.map_or(&[][..], Vec::as_slice);
+        let column = |(index, name): (usize, &String)| {
+            format!(", c{index} {}", if name.is_empty() { String::new() } else { quote_identifier(name) })
+        };
+        let columns: String = types.iter().enumerate().map(column).collect();
+        let declaration =
+            CString::new(format!("CREATE TABLE x(sql HIDDEN, signature HIDDEN, parameters HIDDEN{columns})"))?;
+        // SAFETY: the connection outlives its tables, and this wrapper does not close it.
+        let db = unsafe { Connection::from_handle(db.handle()) }?;
+        Ok((declaration.into(), Table { base: ffi::sqlite3_vtab::default(), db, columns: types.len() }))
+    }
+
+    fn best_index(&self, info: &mut IndexInfo) -> Result<bool> {
+        for column in 0..ARGUMENTS as c_int {
+            let Some(index) = info.constraints().position(|given| given.column() == column && given.is_usable()) else {
+                return Ok(false);
+            };
+            let mut usage = info.constraint_usage(index);
+            usage.set_argv_index(column + 1);
+            usage.set_omit(true);
+        }
+        Ok(true)
+    }
+
+    fn open(&'t mut self) -> Result<Cursor<'t>> {
+        Ok(Cursor {
+            base: ffi::sqlite3_vtab_cursor::default(),
+            db: &self.db,
+            columns: self.columns,
+            row: 0,
+            source: Source::Mirror(Vec::new()),
+        })
+    }
+}
+
+enum Source<'t> {
+    Mirror(Vec<Cell>),
+    Store(Box<StoreRun<'t>>),
+}
+
+/// A query that SQLite streams. It is logged when it is dropped.
+struct StoreRun<'t> {
+    /// Borrows `statement`, and is dropped before it.
+    rows: Option<Rows<'t>>,
+    statement: *mut Statement<'t>,
+    router: Router<'t>,
+    pending_entry: Option<(Decision, String)>,
+    /// The time for the decision and any attempt in the mirror.
+    overhead: Duration,
+    /// The time in SQLite, without that of the caller between rows.
+    stepping: Duration,
+    is_complete: bool,
+}
+
+impl<'t> StoreRun<'t> {
+    fn new(
+        router: Router<'t>,
+        statement: Statement<'t>,
+        entry: (Decision, String),
+        overhead: Duration,
+    ) -> StoreRun<'t> {
+        let statement = Box::into_raw(Box::new(statement));
+        // SAFETY: only `rows` uses the statement, until `drop` frees it.
+        let rows = Some(unsafe { &mut *statement }.raw_query());
+        StoreRun {
+            rows,
+            statement,
+            router,
+            pending_entry: Some(entry),
+            overhead,
+            stepping: Duration::ZERO,
+            is_complete: false,
+        }
+    }
+
+    fn row(&self) -> Option<&rusqlite::Row<'t>> {
+        self.rows.as_ref()?.get()
+    }
+
+    fn step(&mut self) -> Result<()> {
+        let start = Instant::now();
+        let outcome = self.rows.as_mut().map_or(Ok(()), Rows::advance);
+        self.stepping += start.elapsed();
+        self.is_complete = outcome.is_ok() && self.row().is_none();
+        outcome
+    }
+}
+
+impl Drop for StoreRun<'_> {
+    fn drop(&mut self) {
+        self.rows = None;
+        // SAFETY: the pointer came from a box, and its borrower is gone.
+        drop(unsafe { Box::from_raw(self.statement) });
+        if let Some((decision, sql)) = self.pending_entry.take() {
+            // The query has its result already, so a missing log entry is no error.
+            drop(catch_panic(|| {
+                decision.record(
+                    &self.router,
+                    sql,
+                    self.overhead + self.stepping,
+                    self.is_complete.then_some(self.stepping),
+                );
+                Ok(())
+            }));
+        }
+    }
+}
+
+#[repr(C)]
+struct Cursor<'t> {
+    /// Must be first.
+    base: ffi::sqlite3_vtab_cursor,
+    db: &'t Connection,
+    columns: usize,
+    row: usize,
+    source: Source<'t>,
+}
+
+impl<'t> Cursor<'t> {
+    fn execute(&self, sql: String, mut statement: Statement<'t>, arguments: &Filters<'_>) -> VfsResult<Source<'t>> {
+        let (start, text) = (Instant::now(), StatementText::new(&sql));
+        if signature(&statement) != arguments.get::<i64>(1)? || statement.column_count() != self.columns {
+            let error = VfsError::new(Kind::Stale, "the columns of a routed query have changed: prepare it again");
+            return Err(VfsError { code: ffi::SQLITE_ERROR, ..error });
+        }
+        let parameters = Cell::unpack(&arguments.get::<Vec<u8>>(2)?).ok_or_else(not_rewritten)?;
+        let router = router_of(self.db)?;
+        let mut decision = Decision::new(&router, &text, &parameters)?;
+        if let Some(answer) = decision.ask_mirror(&router, &sql, &parameters, false)? {
+            if answer.columns != self.columns {
+                return Err(VfsError::new(
+                    Kind::Internal,
+                    "the mirror has returned other columns: add the hint /*+ store */",
+                ));
+            }
+            decision.record(&router, sql, start.elapsed(), Some(start.elapsed().saturating_sub(answer.waited)));
+            return Ok(Source::Mirror(answer.cells));
+        }
+        bind(&mut statement, &parameters)?;
+        Ok(Source::Store(Box::new(StoreRun::new(router, statement, (decision, sql), start.elapsed()))))
+    }
+}
+
+fn not_rewritten() -> VfsError {
+    VfsError::input("this table takes only the arguments that maniac_route_sql has returned")
+}
+
+// SAFETY: the struct is `repr(C)` and begins with the base, as the trait requires.
+unsafe impl VTabCursor for Cursor<'_> {
+    fn filter(&mut self, _: c_int, _: Option<&str>, arguments: &Filters<'_>) -> Result<()> {
+        let failure = |error: VfsError| match error.kind == Kind::Interrupted {
+            true => Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_INTERRUPT), None),
+            false => Error::SqliteFailure(ffi::Error::new(error.code), Some(error.labelled())),
+        };
+        let sql: String = arguments.get(0)?;
+        StatementText::new(&sql).store_rule().map_or(Ok(()), |_| Err(failure(not_rewritten())))?;
+        let statement = self.db.prepare(&sql)?;
+        (self.source, self.row) = (catch_panic(|| self.execute(sql, statement, arguments)).map_err(failure)?, 0);
+        self.next()
+    }
+
+    fn next(&mut self) -> Result<()> {
+        self.row += 1;
+        if let Source::Store(run) = &mut self.source { run.step() } else { Ok(()) }
+    }
+
+    fn eof(&self) -> bool {
+        match &self.source {
+            Source::Mirror(cells) => self.row * self.columns > cells.len(),
+            Source::Store(run) => run.row().is_none(),
+        }
+    }
+
+    fn column(&self, context: &mut Context, index: c_int) -> Result<()> {
+        let value = (index as usize).checked_sub(ARGUMENTS).and_then(|column| match &self.source {
+            Source::Mirror(cells) => cells.get((self.row - 1) * self.columns + column).map(output_of),
+            Source::Store(run) => run.row()?.get_ref(column).ok().map(ToSqlOutput::Borrowed),
+        });
+        context.set_result(&value)
+    }
+
+    fn rowid(&self) -> Result<i64> {
+        Ok(self.row as i64)
+    }
+}

@@ -1,0 +1,171 @@
+//! Calls the crates for merges and migrations on stores, with this VFS in the test's process.
+
+use maniac_merge::{MergeError, Merged, Options};
+use maniac_migrate::{MigrateError, Migration, Observer};
+use maniac_sqlite_host::Branch;
+use maniac_sync::{Location, Origin};
+use maniac_system_sqlite::{database, load, rows};
+use rusqlite::Connection;
+use tempfile::TempDir;
+
+use crate::connection::branch_of;
+use crate::entry_point::auto_init;
+
+const BASE: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 'a'), (2, 'b');
+                    CREATE TABLE k(code); CREATE TABLE c(t REFERENCES t, code REFERENCES k(code))";
+const ALL: &str = "SELECT * FROM main.t ORDER BY 1";
+const OBSERVER: Observer<'_> = Observer { should_continue: &|| true, report: &|_, _| () };
+
+fn open(folder: &TempDir, store: &str, branch: &str, script: &str) -> (Connection, Branch) {
+    load(auto_init);
+    let db = Connection::open(format!("file:{}/{store}?vfs=maniac&branch={branch}", folder.path().display())).unwrap();
+    db.execute_batch(&format!("PRAGMA synchronous = OFF; {script}")).expect(script);
+    let branch = branch_of(&db, "the test").unwrap();
+    (db, branch)
+}
+
+/// Returns the rows of `t`, followed by the conflicts.
+fn outcome(db: &Connection, merged: Result<Merged, MergeError>) -> String {
+    let conflicts = merged.unwrap().applied.conflicts.into_iter();
+    conflicts.fold(rows(db, ALL), |text, one| format!("{text}; {} {}", one.kind.name(), one.resolution.name()))
+}
+
+fn options(words: &str) -> Options {
+    Options::parse(Some(words), false).unwrap()
+}
+
+/// Our script, their script, `on_conflict`, and the outcome.
+const MERGES: &[(&str, &str, &str, &str)] = &[
+    ("", "DELETE FROM t WHERE id = 1", "abort", "2,b"),
+    ("", "DELETE FROM t", "dry run", "1,a 2,b"),
+    ("DELETE FROM t WHERE id = 1", "", "abort", "2,b"),
+    ("UPDATE t SET a = 'x'", "INSERT INTO t VALUES (3, 'c')", "abort", "1,x 2,x 3,c"),
+    ("UPDATE t SET a = 'x'", "UPDATE t SET a = 'x'", "abort", "1,x 2,x"),
+    ("UPDATE t SET a = 'x'", "DELETE FROM t WHERE id = 1", "abort", "1,x 2,x; both changed aborted"),
+    ("UPDATE t SET a = 'x'", "DELETE FROM t WHERE id = 1", "ours", "1,x 2,x; both changed omitted"),
+    ("UPDATE t SET a = 'x'", "DELETE FROM t WHERE id = 1", "theirs", "2,x; both changed replaced"),
+    ("INSERT INTO t(a) VALUES ('x')", "INSERT INTO t(a) VALUES ('y')", "renumber", "1,a 2,b 3,y 4,x"),
+    ("UPDATE t SET a = 'x'", "ALTER TABLE t ADD b DEFAULT 7", "abort", "1,x,7 2,x,7"),
+    ("UPDATE t SET a = 'x'", "CREATE UNIQUE INDEX i ON t(a)", "abort", "1,x 2,x; schema aborted"),
+    (
+        "UPDATE t SET a = 'x'; CREATE TEMP TABLE t(z)",
+        "ALTER TABLE t ADD b DEFAULT 7; CREATE INDEX i ON t(b)",
+        "abort",
+        "1,x,7 2,x,7",
+    ),
+    // The second key of `c` makes SQLite's own check of that table fail.
+    (
+        "DELETE FROM t WHERE id = 1; PRAGMA foreign_keys = ON",
+        "INSERT INTO c(t) VALUES (1)",
+        "abort",
+        "2,b; foreign key aborted",
+    ),
+    ("DELETE FROM t WHERE id = 1; PRAGMA foreign_keys = ON", "INSERT INTO c(t) VALUES (2)", "abort", "2,b"),
+];
+
+#[test]
+fn merges() {
+    for (ours, theirs, words, expected) in MERGES {
+        let folder = TempDir::new().unwrap();
+        let (db, main) = open(&folder, "s", "main", &format!("{BASE}; SELECT maniac_branch_create('b'); {ours}"));
+        open(&folder, "s", "b", theirs);
+        assert_eq!(outcome(&db, maniac_merge::merge(&db, &main, "b", &options(words))), *expected, "{ours}; {theirs}");
+    }
+}
+
+#[test]
+fn pulls_give_the_results_of_merges_and_record_what_they_resolve() {
+    for (ours, theirs, words, expected) in MERGES {
+        let folder = TempDir::new().unwrap();
+        let path = folder.path().display();
+        let clone = format!("SELECT maniac_push('{path}/origin'); SELECT maniac_clone('{path}/origin', '{path}/ours')");
+        open(&folder, "theirs", "main", &format!("{BASE}; {clone}; {theirs}; SELECT maniac_push()"));
+        let (db, main) = open(&folder, "ours", "main", ours);
+        let location = Location::of(&main.store).unwrap();
+        let origin = Origin::open(main.vfs.process(), &main.store, location, &|| true, &|_, _| ()).unwrap();
+        assert_eq!(
+            outcome(&db, maniac_merge::pull(&db, &main, &origin, &options(words))),
+            *expected,
+            "{ours}; {theirs}"
+        );
+        assert_eq!(db.prepare("SELECT * FROM maniac_resolved_conflicts").is_ok(), ["ours", "theirs"].contains(words));
+    }
+}
+
+#[test]
+fn reverts() {
+    for (mistake, later, words, expected) in [
+        ("DELETE FROM t", "INSERT INTO t VALUES (3, 'c')", "abort", "1,a 2,b 3,c"),
+        ("DROP TABLE t", "INSERT INTO k VALUES (1)", "abort", "1,a 2,b"),
+        ("DELETE FROM t", "INSERT INTO t VALUES (1, 'x')", "abort", "1,x; both changed aborted"),
+        ("DELETE FROM t", "INSERT INTO t VALUES (1, 'x')", "ours", "1,x 2,b; both changed omitted"),
+    ] {
+        let folder = TempDir::new().unwrap();
+        let (db, main) = open(&folder, "s", "main", &format!("{BASE}; {mistake}"));
+        let version = main.head().unwrap().version().0 as i64;
+        db.execute_batch(later).unwrap();
+        assert_eq!(outcome(&db, maniac_merge::revert(&db, &main, version, &options(words))), expected, "{mistake}");
+    }
+}
+
+/// Starts a migration, runs `writes` on its source, and passes both to `check`.
+fn migrate(script: &str, writes: &str, check: impl FnOnce(&Connection, Migration<'_>)) {
+    let folder = TempDir::new().unwrap();
+    let (db, main) = open(&folder, "s", "main", BASE);
+    let mut migration = Migration::create(&main, "m", script, OBSERVER).expect(script);
+    migration.prepare().unwrap();
+    db.execute_batch(writes).unwrap();
+    check(&db, migration);
+}
+
+#[test]
+fn a_migration_equals_its_script_at_the_cutover() {
+    let writes = "UPDATE t SET a = 'x' WHERE id = 1; DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (3, 'c')";
+    for script in [
+        "ALTER TABLE t ADD b; UPDATE t SET b = upper(a)",
+        "DELETE FROM t WHERE a = 'x'",
+        "INSERT INTO t(a) VALUES ('new')",
+        "CREATE TABLE n(id INTEGER PRIMARY KEY, b NOT NULL); INSERT INTO n SELECT id, a || id FROM t;
+         DROP TABLE t; ALTER TABLE n RENAME TO t",
+    ] {
+        migrate(script, writes, |db, mut migration| {
+            migration.cut_over().unwrap();
+            assert_eq!(rows(db, ALL), rows(&database(&[BASE, writes, script].join(";")), ALL), "{script}");
+        });
+    }
+}
+
+#[test]
+fn a_write_can_hold_a_cutover_or_make_it_fail() {
+    for (script, writes, expected) in [
+        ("CREATE UNIQUE INDEX i ON t(a)", "INSERT INTO t VALUES (3, 'a')", r#"is held: the row {"id":3} of t"#),
+        (
+            "ALTER TABLE k ADD t REFERENCES t; UPDATE k SET t = code",
+            "INSERT INTO k VALUES (9)",
+            "refers to no row of t",
+        ),
+        ("ALTER TABLE t ADD b", "DROP TABLE c", "has failed, and its source is unchanged: the schema"),
+    ] {
+        migrate(script, writes, |db, mut migration| {
+            let before = rows(db, ALL);
+            let message = migration.cut_over().unwrap_err().to_string();
+            assert!(message.contains(expected), "{message}");
+            assert_eq!(rows(db, ALL), before);
+        });
+    }
+}
+
+#[test]
+fn a_rollback_loses_no_write() {
+    for (later, lost, expected) in [("UPDATE t SET a = 'x'", 0, "1,x 2,x"), ("UPDATE t SET b = id", 1, "1,a,1 2,b,2")] {
+        migrate("ALTER TABLE t ADD b DEFAULT 1", "", |db, mut migration| {
+            migration.cut_over().unwrap();
+            db.execute_batch(later).unwrap();
+            let found = match migration.roll_back() {
+                Err(MigrateError::LostWrites(rows)) => rows.len(),
+                other => other.map(|_| 0).unwrap(),
+            };
+            assert_eq!((found, rows(db, ALL).as_str()), (lost, expected));
+        });
+    }
+}
