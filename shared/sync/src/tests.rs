@@ -62,6 +62,8 @@ impl World {
 fn write(writer: BranchWriter, name: &str) -> Result<()> {
     let mut first = b"SQLite format 3\0\x02\x00\x01\x01\x00\x40\x20\x20".to_vec();
     first.resize(PAGE_SIZE, 0);
+    // The schema is an empty leaf, whose cells would begin at the end of the page.
+    first[100..107].copy_from_slice(&[13, 0, 0, 0, 0, 2, 0]);
     let mut transaction = Transaction::new(writer.head().clone());
     transaction.write(PageNo(1), &first)?;
     transaction.write(PageNo(writer.head().page_count().max(1) + 1), name.repeat(PAGE_SIZE).as_bytes())?;

@@ -19,13 +19,12 @@ pub type EntryPoint =
 #[link(name = "libsqlite3.so.0", kind = "dylib", modifiers = "+verbatim")]
 unsafe extern "C" {
     fn sqlite3_auto_extension(entry_point: EntryPoint) -> c_int;
-    fn sqlite3_cancel_auto_extension(entry_point: EntryPoint) -> c_int;
     fn sqlite3_open(name: *const c_char, db: *mut *mut ffi::sqlite3) -> c_int;
     fn sqlite3_close(db: *mut ffi::sqlite3) -> c_int;
 }
 
-/// Has SQLite call an entry point, which must initialize rusqlite. Only the first call of a process
-/// has an effect.
+/// Has SQLite call an entry point for each connection. It must initialize rusqlite. Only the first
+/// call of a process has an effect.
 pub fn load(entry_point: EntryPoint) {
     static LOADED: Once = Once::new();
     // SAFETY: the functions have the signatures of sqlite3.h, and the connection is closed once.
@@ -33,7 +32,6 @@ pub fn load(entry_point: EntryPoint) {
         let mut db = null_mut();
         sqlite3_auto_extension(entry_point);
         assert_eq!(sqlite3_open(c":memory:".as_ptr(), &mut db), ffi::SQLITE_OK);
-        sqlite3_cancel_auto_extension(entry_point);
         sqlite3_close(db);
     });
 }
@@ -63,8 +61,9 @@ pub fn rows(db: &Connection, query: &str) -> String {
         other => format!("{other:?}"),
     };
     let mut statement = db.prepare(query).expect(query);
-    let columns = statement.column_count();
-    let rows =
-        statement.query_map([], |row| Ok(Vec::from_iter((0..columns).map(|n| text(row.get_unwrap(n)))).join(",")));
+    let rows = statement.query_map([], |row| {
+        let values = (0..row.as_ref().column_count()).map(|n| text(row.get_unwrap(n)));
+        Ok(Vec::from_iter(values).join(","))
+    });
     Vec::from_iter(rows.unwrap().map(Result::unwrap)).join(" ")
 }
