@@ -74,7 +74,7 @@ pub struct Conflict {
     pub op: Option<Op>,
     /// The cause.
     pub kind: Kind,
-    /// The row's key as JSON. The next three fields are JSON too.
+    /// The row's key as JSON. The next three fields are JSON too, or an object's definitions.
     pub key: String,
     /// The values that the change expects.
     pub old: Option<String>,
@@ -95,9 +95,28 @@ impl Conflict {
         Conflict { table, op: None, kind, key, old: None, new: None, current: None, resolution, reason }
     }
 
-    pub(crate) fn of_change(kind: Kind, change: TableRow, current: Option<String>, resolution: Resolution) -> Conflict {
+    /// Returns a conflict about a schema object, which `policy` decides.
+    pub(crate) fn of_object(kind: &str, name: &str, reason: &str, policy: Policy) -> Conflict {
+        Conflict { kind: Kind::Schema, resolution: policy.resolution(), ..Conflict::broken(kind, name, reason) }
+    }
+
+    /// Returns a conflict about a schema object that no policy resolves.
+    pub(crate) fn broken(kind: &str, name: &str, reason: &str) -> Conflict {
+        let reason = format!("{kind} \"{name}\": {reason}");
+        Conflict::new(Kind::Broken, "sqlite_schema", object_key(kind, name), Some(reason))
+    }
+
+    pub(crate) fn of_virtual_table(table: &str, reason: &str) -> Conflict {
+        Conflict { kind: Kind::VirtualTable, table: table.to_owned(), ..Conflict::broken("table", table, reason) }
+    }
+
+    pub(crate) fn is_unresolved(&self) -> bool {
+        self.resolution == Resolution::Aborted
+    }
+
+    pub(crate) fn of_change(kind: Kind, change: TableRow, current: Option<String>) -> Conflict {
         let TableRow { table, op, key, old, new, .. } = change;
-        Conflict { table, op: Some(op), kind, key, old, new, current, resolution, reason: None }
+        Conflict { table, op: Some(op), kind, key, old, new, current, resolution: Resolution::Aborted, reason: None }
     }
 }
 
@@ -124,7 +143,7 @@ impl Resolution {
 }
 
 /// Returns the JSON key of a conflict about a schema object.
-pub fn object_key(kind: &str, name: &str) -> String {
+fn object_key(kind: &str, name: &str) -> String {
     let mut key = JsonObject::default();
     key.add("type", &Value::text(kind));
     key.add("name", &Value::text(name));

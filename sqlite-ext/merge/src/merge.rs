@@ -13,7 +13,7 @@ use rusqlite::Connection;
 use crate::apply::foreign_keys::Violations;
 use crate::apply::guard::SettingsGuard;
 use crate::apply::key_collisions::{Side, misplaced_rows};
-use crate::apply::plan::{conflicts, execute_plan};
+use crate::apply::plan::execute_plan;
 use crate::apply::savepoint::Savepoint;
 use crate::apply::{constraints, virtual_tables};
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
@@ -159,9 +159,11 @@ impl RowMerge<'_> {
             }
             constraints::check_not_shared(&plan.renumbered, ours, theirs)?;
             applied.renumbered = plan.renumbered.clone();
-            applied.conflicts = conflicts(&plan, policy);
+            let unresolved = plan.schema_conflicts.iter().any(Conflict::is_unresolved);
+            let resolution = if unresolved { Resolution::Aborted } else { policy.resolution() };
+            let planned = plan.schema_conflicts.iter().chain(&plan.conflicts);
+            applied.conflicts = planned.map(|conflict| Conflict { resolution, ..conflict.clone() }).collect();
             applied.conflicts.extend(virtual_tables::refused(db, &plan));
-            let unresolved = plan.schema_conflicts.iter().any(|conflict| !conflict.resolved);
             applied.conflicts.extend(misplaced(db, theirs, &plan, policy)?);
             let is_final = |conflict: &Conflict| matches!(conflict.kind, Kind::VirtualTable | Kind::ForeignKey);
             let unresolved = unresolved || applied.conflicts.iter().any(is_final);

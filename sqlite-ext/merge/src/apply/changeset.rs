@@ -1,6 +1,6 @@
 //! Applies a changeset to one database of a connection, for `maniac_apply`.
 
-use maniac_changeset::{Item, Reader, Target};
+use maniac_changeset::Reader;
 use maniac_sqlite_host::{Atomic, Vfs};
 use rusqlite::Connection;
 
@@ -11,6 +11,7 @@ use super::virtual_tables;
 use crate::conflict::Policy;
 use crate::error::Result;
 use crate::outcome::Applied;
+use crate::planner::tables_of;
 
 /// Applies a changeset atomically to the database named `schema`, which need not be a store.
 ///
@@ -27,7 +28,7 @@ pub fn apply(db: &Connection, vfs: &dyn Vfs, schema: &str, changeset: &[u8], pol
     let translated = virtual_tables::translate(db, schema, changeset)?;
     let indexes = virtual_tables::RawIndexes::before(db, schema, &translated);
     let changeset = &translated.changeset[..];
-    let tables = changed_tables(changeset)?;
+    let tables = Vec::from_iter(tables_of(changeset)?);
     let dangling = || Violations::find(db, schema, &tables);
     let earlier = if guard.foreign_keys() { dangling()? } else { Default::default() };
     let mut engine = Engine::new(db, schema, policy);
@@ -51,15 +52,4 @@ pub fn apply(db: &Connection, vfs: &dyn Vfs, schema: &str, changeset: &[u8], pol
         atomic.commit()?;
     }
     Ok(Applied { rows, conflicts, rolled_back, renumbered: Vec::new() })
-}
-
-/// Returns the names of the tables that a changeset changes.
-pub fn changed_tables(changeset: &[u8]) -> Result<Vec<String>> {
-    let mut tables = Vec::new();
-    for item in Reader::new(changeset) {
-        if let Item::Table(header) = item? {
-            tables.push(Target::of(&header).table.to_owned());
-        }
-    }
-    Ok(tables)
 }

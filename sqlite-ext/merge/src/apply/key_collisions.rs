@@ -22,7 +22,7 @@ pub struct Side<'s> {
 
 /// Lists the rows of `loser` that survive the merge and refer to a row that does not.
 pub fn misplaced_rows(plan: &MergePlan, loser: &Side<'_>, winner: &Side<'_>) -> rusqlite::Result<Vec<Conflict>> {
-    let conflicting: BTreeSet<_> = plan.conflicts.iter().map(|row| (&row.theirs.table, &row.theirs.key)).collect();
+    let conflicting: BTreeSet<_> = plan.conflicts.iter().map(|row| (&row.table, &row.key)).collect();
     let winning = references(winner, &plan.collisions)?;
     let losing = references(loser, &plan.collisions)?.into_iter();
     let misplaced = losing.filter(|row| !winning.contains(row) && !conflicting.contains(&(&row.0, &row.1)));

@@ -11,23 +11,9 @@ use maniac_sqlite_host::{Cause, is_refusal};
 use rusqlite::Connection;
 
 use super::compile_check::{CompileError, CompileErrors, ObjectKey, Scratch, compile_errors, create_index};
-use crate::conflict::Policy;
+use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
-use crate::planner::{MergePlan, SchemaConflict, SchemaObject, in_main};
-
-/// Returns a conflict that no policy resolves.
-pub fn broken(kind: &str, name: &str, reason: String) -> SchemaConflict {
-    SchemaConflict {
-        kind: kind.to_owned(),
-        name: name.to_owned(),
-        reason,
-        base: None,
-        ours: None,
-        theirs: None,
-        is_resolvable: false,
-        resolved: false,
-    }
-}
+use crate::planner::{MergePlan, SchemaObject, in_main};
 
 pub struct Objects<'m> {
     db: &'m Connection,
@@ -77,7 +63,7 @@ impl<'m> Objects<'m> {
 
     /// Creates and checks the objects once the tables are merged. Returns both resolved and
     /// unresolved conflicts.
-    pub fn finish(mut self) -> Result<Vec<SchemaConflict>> {
+    pub fn finish(mut self) -> Result<Vec<Conflict>> {
         let mut resolved = Vec::new();
         if !self.plan.changes_schema() {
             return Ok(resolved);
@@ -87,23 +73,22 @@ impl<'m> Objects<'m> {
             let mut changed = false;
             for (object, (name, why)) in &problems {
                 if self.fall_back(object)? {
-                    let conflict = broken(&object.0, name, why.clone());
-                    resolved.push(SchemaConflict { is_resolvable: true, resolved: true, ..self.with_texts(conflict) });
+                    resolved.push(self.with_texts(object, Conflict::of_object(&object.0, name, why, self.policy)));
                     changed = true;
                 }
             }
             if !changed {
-                let left = problems.into_iter().map(|((kind, _), (name, why))| broken(&kind, &name, why));
-                resolved.extend(left.map(|conflict| self.with_texts(conflict)));
+                for (object, (name, why)) in &problems {
+                    resolved.push(self.with_texts(object, Conflict::broken(&object.0, name, why)));
+                }
                 return Ok(resolved);
             }
         }
     }
 
-    fn with_texts(&self, conflict: SchemaConflict) -> SchemaConflict {
-        let sought = (conflict.kind.clone(), conflict.name.to_ascii_lowercase());
-        let text = |objects: &[SchemaObject]| find(objects, &sought).map(|object| object.sql.clone());
-        SchemaConflict { ours: text(&self.plan.ours), theirs: text(&self.plan.theirs), ..conflict }
+    fn with_texts(&self, sought: &ObjectKey, conflict: Conflict) -> Conflict {
+        let text = |objects: &[SchemaObject]| find(objects, sought).map(|object| object.sql.clone());
+        Conflict { current: text(&self.plan.ours), new: text(&self.plan.theirs), ..conflict }
     }
 
     /// Creates the missing objects, and returns the name and error of each broken one.

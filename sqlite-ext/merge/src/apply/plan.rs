@@ -4,16 +4,15 @@ use maniac_changeset::Group;
 use maniac_sqlite_host::{is_constraint, is_refusal};
 use rusqlite::Connection;
 
-use super::changeset::changed_tables;
 use super::engine::Engine;
 use super::foreign_keys::Violations;
 use super::guard::SettingsGuard;
-use super::objects::{Objects, broken};
+use super::objects::Objects;
 use super::{settings, virtual_tables};
-use crate::conflict::{Conflict, Kind, Policy, Resolution, object_key};
+use crate::conflict::{Conflict, Kind, Policy};
 use crate::error::Result;
 use crate::outcome::Applied;
-use crate::planner::{MergePlan, RowConflict, SchemaConflict, Statement};
+use crate::planner::{MergePlan, Statement, tables_of};
 
 /// Executes the plan. If the new definition of a table rejects our rows, stops and returns that
 /// table, so that the caller can roll back and plan again.
@@ -31,7 +30,7 @@ pub fn execute_plan(
     let replayed = combined(&plan.replayed, &plan.conflicting_replayed, policy == Policy::Ours)?;
     let mut tables: Vec<String> = plan.statements.iter().map(|statement| statement.name.clone()).collect();
     for changeset in [&changes, &plan.appended] {
-        tables.extend(changed_tables(changeset)?);
+        tables.extend(tables_of(changeset)?);
     }
     // Resolving a conflict can remove a row that others refer to, also where keys are not enforced.
     let checks_keys = guard.foreign_keys() || policy != Policy::Abort;
@@ -56,9 +55,8 @@ pub fn execute_plan(
         match done {
             Err(error) if *fills && is_constraint(&error) => return Ok(Some(name.clone())),
             Err(error) if is_refusal(&error) => {
-                let conflict = broken(kind, name, error.to_string());
                 applied.rolled_back = true;
-                applied.conflicts.push(schema_conflict(&conflict, Resolution::Aborted));
+                applied.conflicts.push(Conflict::broken(kind, name, &error.to_string()));
                 return Ok(None);
             }
             done => done?,
@@ -90,9 +88,8 @@ pub fn execute_plan(
         return Ok(None);
     }
     for conflict in objects.finish()? {
-        let resolution = if conflict.resolved { policy.resolution() } else { Resolution::Aborted };
-        applied.rolled_back |= !conflict.resolved;
-        applied.conflicts.push(schema_conflict(&conflict, resolution));
+        applied.rolled_back |= conflict.is_unresolved();
+        applied.conflicts.push(conflict);
     }
     if applied.rolled_back {
         return Ok(None);
@@ -125,29 +122,5 @@ fn reversed(policy: Policy) -> Policy {
         Policy::Abort => Policy::Abort,
         Policy::Theirs => Policy::Ours,
         Policy::Ours => Policy::Theirs,
-    }
-}
-
-/// Returns the conflicts that are known before the plan is executed.
-pub fn conflicts(plan: &MergePlan, policy: Policy) -> Vec<Conflict> {
-    let unresolved = plan.schema_conflicts.iter().any(|conflict| !conflict.resolved);
-    let resolution = if unresolved { Resolution::Aborted } else { policy.resolution() };
-    let objects = plan.schema_conflicts.iter().map(|conflict| schema_conflict(conflict, resolution));
-    let row = |RowConflict { theirs, ours }| Conflict::of_change(Kind::Both, theirs, ours, resolution);
-    objects.chain(plan.conflicts.iter().cloned().map(row)).collect()
-}
-
-fn schema_conflict(conflict: &SchemaConflict, resolution: Resolution) -> Conflict {
-    let SchemaConflict { kind, name, reason, base, ours, theirs, is_resolvable, .. } = conflict.clone();
-    Conflict {
-        table: "sqlite_schema".into(),
-        op: None,
-        kind: if is_resolvable { Kind::Schema } else { Kind::Broken },
-        key: object_key(&kind, &name),
-        old: base,
-        new: theirs,
-        current: ours,
-        resolution,
-        reason: Some(format!("{kind} \"{name}\": {reason}")),
     }
 }

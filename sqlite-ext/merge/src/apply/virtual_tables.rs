@@ -7,28 +7,24 @@ use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Cause, HostError};
 use rusqlite::Connection;
 
-use crate::conflict::{Conflict, Kind, object_key};
+use crate::conflict::Conflict;
 use crate::error::Result;
 use crate::planner::{self, Index, IndexStep, MergePlan, ShadowChanges, Translated};
 
 /// Returns a conflict for each virtual table that cannot be merged, or whose module this connection
 /// lacks.
 pub fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
-    let mut refused: Vec<_> = plan.refusals.iter().map(|one| conflict(&one.table, one.reason.clone())).collect();
+    let mut refused = plan.refusals.clone();
     let needed = plan.indexes.iter().filter(|index| index.step != IndexStep::Reread);
     for table in needed.map(|index| &index.table).collect::<BTreeSet<_>>() {
         let prepared = db.prepare(&format!("SELECT 1 FROM main.{}", quote_identifier(table)));
         if let Err(error) = prepared
             && matches!(Cause::of(&error), Some(Cause::MissingModule | Cause::MissingTokenizer))
         {
-            refused.push(conflict(table, format!("{error}; merge on a connection that has it")));
+            refused.push(Conflict::of_virtual_table(table, &format!("{error}; merge on a connection that has it")));
         }
     }
     refused
-}
-
-fn conflict(table: &str, reason: String) -> Conflict {
-    Conflict::new(Kind::VirtualTable, table, object_key("table", table), Some(format!("table \"{table}\": {reason}")))
 }
 
 /// Reconfigures, rebuilds and reloads virtual tables, in that order, after all rows are applied.
@@ -155,7 +151,7 @@ impl<'c> RawIndexes<'c> {
                     true => "it indexes some of the rows of a table whose rowids are not in a changeset",
                     false => "its content was changed here too, and can't be merged with that of a changeset",
                 };
-                refused.push(conflict(&raw.table, reason.to_owned()));
+                refused.push(Conflict::of_virtual_table(&raw.table, reason));
             } else if !rolled_back {
                 rebuild(self.db, self.schema, &raw.table)?;
             }

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use maniac_changeset::{ChangesetError, Item, Reader, Target};
+use maniac_changeset::{ChangesetError, Target};
 use maniac_history::HistoryError;
 use maniac_store::{MergeBases, Snapshot};
 
-use super::plan::{MergePlan, SchemaConflict};
-use crate::conflict::Policy;
+use super::plan::MergePlan;
+use super::scan::each;
+use crate::conflict::{Conflict, Policy};
 use crate::error::MergeError;
 
 /// Plans the merge from the newest base, and adds a conflict wherever another base disagrees.
@@ -30,31 +31,19 @@ pub fn plan(
         let effects = |plan| effects(plan).map_err(|source| HistoryError::Changeset { version, source });
         let reason = format!("the merge bases {ancestor} and {version} give different results ({remedy})");
         for (kind, name, _) in effects(&plan)?.symmetric_difference(&effects(&other)?) {
-            if !conflicts.iter().any(|known: &SchemaConflict| known.kind == *kind && known.name == *name) {
-                conflicts.push(conflict(kind, name, &reason, policy));
+            let conflict = Conflict::of_object(kind, name, &reason, policy);
+            if !conflicts.iter().any(|known: &Conflict| known.key == conflict.key) {
+                conflicts.push(conflict);
             }
         }
     }
     if let Some(version) = bases.pruned.first() {
         let reason = format!("the merge base {version} is no longer stored ({remedy})");
-        conflicts.push(conflict("database", "main", &reason, policy));
+        conflicts.push(Conflict::of_object("database", "main", &reason, policy));
     }
     plan.source_changed |= !bases.is_up_to_date;
     plan.schema_conflicts.extend(conflicts);
     Ok(plan)
-}
-
-fn conflict(kind: &str, name: &str, reason: &str, policy: Policy) -> SchemaConflict {
-    SchemaConflict {
-        kind: kind.to_owned(),
-        name: name.to_owned(),
-        reason: reason.to_owned(),
-        base: None,
-        ours: None,
-        theirs: None,
-        is_resolvable: true,
-        resolved: policy != Policy::Abort,
-    }
 }
 
 /// Returns what a plan would do, as the kind and the name of an object with one change to it.
@@ -81,17 +70,10 @@ fn effects(plan: &MergePlan) -> Result<BTreeSet<(String, String, Vec<u8>)>, Chan
         &plan.by_hidden_rowid,
     ];
     for (role, changeset) in changesets.into_iter().enumerate() {
-        let mut table = "";
-        for item in Reader::new(changeset) {
-            match item? {
-                Item::Table(header) => table = Target::of(&header).table,
-                Item::Change(change) => {
-                    let records =
-                        [change.old, change.new].map(|record| record.map_or(&[][..], |record| record.bytes()));
-                    add("table", table, [&[role as u8, change.op as u8], records[0], records[1]].concat());
-                }
-            }
-        }
+        each(changeset, &mut |header, change| {
+            let records = [change.old, change.new].map(|record| record.map_or(&[][..], |record| record.bytes()));
+            add("table", Target::of(&header).table, [&[role as u8, change.op as u8], records[0], records[1]].concat());
+        })?;
     }
     Ok(effects)
 }

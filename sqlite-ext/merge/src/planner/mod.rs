@@ -46,13 +46,12 @@ use maniac_store::{MergeBases, Snapshot};
 use self::descent::descent;
 use self::lineages::Schemas;
 use self::migrations::{Ancestor, Side};
-pub use self::plan::{
-    Index, IndexStep, KeyCollision, MergePlan, Renumbered, RowConflict, SchemaConflict, SchemaObject, Statement,
-};
+pub use self::plan::{Index, IndexStep, KeyCollision, MergePlan, Renumbered, SchemaObject, Statement};
 pub use self::renames::Rename;
 use self::renumbering::Renumbering;
 pub use self::renumbering::{Constraints, Reference};
 pub use self::schema::in_main;
+pub use self::tables::tables_of;
 use self::tables::{Edited, edited};
 pub use self::virtual_tables::{ShadowChanges, Translated, content_query, translate};
 use self::written_columns::WrittenColumns;

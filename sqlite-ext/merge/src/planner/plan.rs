@@ -1,7 +1,9 @@
 //! The result of planning a merge: statements, changesets and conflicts.
 
 use maniac_base::Value;
-use maniac_history::TableRow;
+use maniac_sqlite_format::quote_identifier;
+
+use crate::conflict::Conflict;
 
 /// The steps and the conflicts of a merge. "Ours" is the branch that is merged into, and "theirs"
 /// is the source branch.
@@ -27,7 +29,7 @@ pub struct MergePlan {
     /// Their schema objects that have SQL text, in the order of `sqlite_schema`.
     pub theirs: Vec<SchemaObject>,
     /// The schema objects that both sides changed incompatibly.
-    pub schema_conflicts: Vec<SchemaConflict>,
+    pub schema_conflicts: Vec<Conflict>,
     /// The tables whose rows may differ from the old values in the changesets. Either refilling
     /// them may have converted values, or they have columns that the source dropped.
     pub reshaped: Vec<String>,
@@ -45,7 +47,7 @@ pub struct MergePlan {
     /// Like `appended`, for our inserts into the tables that are refilled with their rows.
     pub appended_replayed: Vec<u8>,
     /// The row conflicts, for reporting.
-    pub conflicts: Vec<RowConflict>,
+    pub conflicts: Vec<Conflict>,
     /// The conflicts in which both sides inserted the same key.
     pub collisions: Vec<KeyCollision>,
     /// Tables whose merged definition is not the preferred side's, so that its constraints may
@@ -62,7 +64,7 @@ pub struct MergePlan {
     /// The steps for virtual tables, to run after all rows are merged.
     pub indexes: Vec<Index>,
     /// The virtual tables that can't be merged.
-    pub refusals: Vec<Refusal>,
+    pub refusals: Vec<Conflict>,
 }
 
 /// Our row that gets a new id, because both sides inserted a row under its old one.
@@ -103,36 +105,6 @@ pub struct SchemaObject {
     pub sql: String,
 }
 
-/// A table, index, view or trigger that both sides changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SchemaConflict {
-    /// The type of the object, as in `sqlite_schema`.
-    pub kind: String,
-    /// The name of the object.
-    pub name: String,
-    /// A description of the conflict for the user.
-    pub reason: String,
-    /// The CREATE statement in the ancestor, if the object exists there.
-    pub base: Option<String>,
-    /// The CREATE statement on our side, if the object exists there.
-    pub ours: Option<String>,
-    /// The CREATE statement on their side, if the object exists there.
-    pub theirs: Option<String>,
-    /// True if preferring one side would resolve the conflict.
-    pub is_resolvable: bool,
-    /// True if the plan resolves the conflict in favour of the preferred side.
-    pub resolved: bool,
-}
-
-/// A row that both sides changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RowConflict {
-    /// Their change since the ancestor.
-    pub theirs: TableRow,
-    /// Our values of the differing columns as JSON, or `None` if we deleted the row.
-    pub ours: Option<String>,
-}
-
 /// A primary key under which both sides inserted different rows.
 #[derive(Clone, Debug)]
 pub struct KeyCollision {
@@ -147,6 +119,11 @@ pub struct KeyCollision {
 impl MergePlan {
     pub(super) fn push(&mut self, kind: &'static str, name: &str, sql: String) {
         self.statements.push(Statement { sql, kind, name: name.to_owned(), fills: false, otherwise: Vec::new() });
+    }
+
+    /// Adds a statement that consists of `command` and the name of a table.
+    pub(super) fn push_for_table(&mut self, command: &str, table: &str) {
+        self.push("table", table, format!("{command} main.{}", quote_identifier(table)));
     }
 
     /// Returns true if the plan has statements to run or schema objects to check.
@@ -175,13 +152,4 @@ pub enum IndexStep {
     Rebuild,
     /// The shadow tables were written directly, so the module's cache is stale.
     Reread,
-}
-
-/// A virtual table that can't be merged, and why.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
-    /// The name of the virtual table.
-    pub table: String,
-    /// The cause and the workaround, for the user.
-    pub reason: String,
 }

@@ -9,12 +9,13 @@ use maniac_sqlite_format::Table;
 use super::key::normalized_key;
 use super::lineages::{Lineage, Schemas};
 use super::moves::{AppliedTo, Moves, Part};
-use super::plan::{KeyCollision, MergePlan, RowConflict};
+use super::plan::{KeyCollision, MergePlan};
 use super::renumbering::Constraints;
 use super::scan::each;
 use super::shape::{ChangeWriter, Shape, Step, bytes, take};
 use super::tables::{Decision, RowsFrom, is_virtual};
 use super::virtual_tables::Replacements;
+use crate::conflict::{Conflict, Kind};
 
 pub struct Sides<'m> {
     pub schemas: &'m Schemas,
@@ -65,7 +66,7 @@ struct MergedRows {
     changes: ChangeWriter,
     conflicting: ChangeWriter,
     appended: ChangeWriter,
-    conflicts: Vec<RowConflict>,
+    conflicts: Vec<Conflict>,
     collisions: Vec<KeyCollision>,
     /// The keys of rows that both sides added.
     added_twice: HashSet<Vec<u8>>,
@@ -246,7 +247,7 @@ impl<'m> Rows<'m> {
         else {
             // Several distinct rows have the same key in the merged table.
             theirs.iter().for_each(|(_, change)| take(part, shape, &shape.theirs, change, &mut output.conflicting));
-            output.conflicts.push(RowConflict { theirs: self.describe(theirs), ours: None });
+            output.conflicts.push(Conflict::of_change(Kind::Both, self.describe(theirs), None));
             return;
         };
         // Our values of the differing columns, as a record.
@@ -315,7 +316,7 @@ impl<'m> Rows<'m> {
             }
         };
         let ours = here.and_then(|(op, record)| self.our_values(part, shape, op, &record));
-        output.conflicts.push(RowConflict { theirs: self.describe(theirs), ours });
+        output.conflicts.push(Conflict::of_change(Kind::Both, self.describe(theirs), ours));
     }
 
     /// Converts their changes of one row for the conflict report.

@@ -10,10 +10,10 @@ use maniac_sqlite_format::{
 
 use super::columns::MergedTable;
 use super::lineages::{Lineage, Schemas};
-use super::plan::{MergePlan, SchemaConflict, SchemaObject, Statement};
+use super::plan::{MergePlan, SchemaObject, Statement};
 use super::tables::{Decision, RowsFrom};
 use super::virtual_tables::virtual_tables;
-use crate::conflict::Policy;
+use crate::conflict::{Conflict, Policy};
 
 /// Returns the schema objects that have SQL text.
 fn texts(schema: &Schema) -> Vec<SchemaObject> {
@@ -83,15 +83,13 @@ pub fn plan(schemas: &Schemas, lineages: &[Lineage], decisions: &[Decision], pol
             continue;
         } else {
             let Some(any) = here.or(there).or(before) else { continue };
-            plan.schema_conflicts.push(SchemaConflict {
-                kind: key.0.clone(),
-                name: any.object.name.clone(),
-                reason: reason(here.is_some(), there.is_some()).to_owned(),
-                base: text(before),
-                ours: text(here),
-                theirs: text(there),
-                is_resolvable: true,
-                resolved: policy != Policy::Abort,
+            let conflict =
+                Conflict::of_object(&key.0, &any.object.name, reason(here.is_some(), there.is_some()), policy);
+            plan.schema_conflicts.push(Conflict {
+                old: text(before),
+                current: text(here),
+                new: text(there),
+                ..conflict
             });
             if policy == Policy::Theirs { there } else { here }
         };
@@ -166,16 +164,8 @@ fn check_duplicate_names(lineages: &[Lineage], decisions: &[Decision], merged: &
     });
     for (kind, name) in tables.chain(objects) {
         let Some(other) = taken.insert(name.to_ascii_lowercase(), kind) else { continue };
-        plan.schema_conflicts.push(SchemaConflict {
-            kind: kind.to_owned(),
-            reason: format!("the branches gave this name to two objects: {other} and {kind}"),
-            name,
-            base: None,
-            ours: None,
-            theirs: None,
-            is_resolvable: false,
-            resolved: false,
-        });
+        let reason = format!("the branches gave this name to two objects: {other} and {kind}");
+        plan.schema_conflicts.push(Conflict::broken(kind, &name, &reason));
     }
 }
 
@@ -194,11 +184,7 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
         }
         if decision.drop && !lineage.is_shadow() {
             // Dropping a virtual table also drops its shadow tables.
-            plan.push(
-                "table",
-                &ours.table.name,
-                format!("DROP TABLE IF EXISTS main.{}", quote_identifier(&ours.table.name)),
-            );
+            plan.push_for_table("DROP TABLE IF EXISTS", &ours.table.name);
         } else if let (true, false, Some(merged)) = (decision.make, decision.drop, &decision.merged) {
             let mut aside = format!("maniac_merge_{}", ours.table.name);
             while names.contains(&aside.to_ascii_lowercase()) {
@@ -228,7 +214,7 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
             .flat_map(|decision| &decision.merged)
             .filter(|other| other.table.name.eq_ignore_ascii_case(&table.name));
         if created_by_modules.iter().any(|inner| inner.name == table.name) && namesakes.count() == 1 {
-            plan.push("table", &table.name, format!("DROP TABLE IF EXISTS main.{}", quote_identifier(&table.name)));
+            plan.push_for_table("DROP TABLE IF EXISTS", &table.name);
         }
         plan.push("table", &table.name, in_main(&table.sql));
     }

@@ -6,8 +6,9 @@ use maniac_sqlite_format::{Table, has_keyword};
 use maniac_store::Snapshot;
 
 use super::lineages::{Lineage, SideTable};
-use super::plan::{MergePlan, Renumbered, RowConflict};
+use super::plan::{MergePlan, Renumbered};
 use super::tables::Decision;
+use crate::conflict::{Conflict, Kind};
 
 pub struct Sides {
     base: Settings,
@@ -43,7 +44,7 @@ impl Sides {
             } else {
                 plan.conflicting_numbers.push((name, theirs));
                 let ours = Some(number_value(ours));
-                plan.conflicts.push(RowConflict { theirs: number(name, base, theirs), ours });
+                plan.conflicts.push(Conflict::of_change(Kind::Both, number(name, base, theirs), ours));
             }
         }
     }

@@ -17,9 +17,8 @@ use maniac_store::Snapshot;
 
 use super::columns::{self, MergedTable};
 use super::lineages::{Lineage, SideTable};
-use super::plan::SchemaConflict;
 use super::written_columns::WrittenColumns;
-use crate::conflict::Policy;
+use crate::conflict::{Conflict, Policy};
 
 /// The source of a merged table's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +142,7 @@ pub fn decide(
     (policy, has_their_order): (Policy, bool),
     theirs_first: &HashSet<String>,
     encoding: Encoding,
-    conflicts: &mut Vec<SchemaConflict>,
+    conflicts: &mut Vec<Conflict>,
 ) -> Vec<Decision> {
     let mut decisions: Vec<Decision> = Vec::new();
     let virtual_tables = lineages.iter().filter(|lineage| lineage.is_virtual());
@@ -309,17 +308,13 @@ fn across(one: &SideTable, other: &SideTable) -> Vec<Option<usize>> {
     one.iter().map(|base| base.and_then(|base| other.iter().position(|known| *known == Some(base)))).collect()
 }
 
-pub fn conflict(lineage: &Lineage, reason: String, policy: Policy) -> SchemaConflict {
+pub fn conflict(lineage: &Lineage, reason: String, policy: Policy) -> Conflict {
     let sql = |present: &Option<SideTable>| present.as_ref().map(|present| present.table.sql.clone());
-    SchemaConflict {
-        kind: "table".into(),
-        name: lineage.name().to_owned(),
-        reason,
-        base: lineage.base.as_ref().map(|table| table.sql.clone()),
-        ours: sql(&lineage.ours),
-        theirs: sql(&lineage.theirs),
-        is_resolvable: true,
-        resolved: policy != Policy::Abort,
+    Conflict {
+        old: lineage.base.as_ref().map(|table| table.sql.clone()),
+        current: sql(&lineage.ours),
+        new: sql(&lineage.theirs),
+        ..Conflict::of_object("table", lineage.name(), &reason, policy)
     }
 }
 

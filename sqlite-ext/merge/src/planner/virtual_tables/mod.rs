@@ -19,9 +19,7 @@ use std::sync::Arc;
 use maniac_changeset::{NULL_KEY_PREFIX, Writer};
 use maniac_diff::{TableMatch, table_changes};
 use maniac_history::{HistoryError, difference};
-use maniac_sqlite_format::{
-    Affinity, Collation, Column, Generated, KeyPart, Schema, SchemaRow, Table, quote_identifier,
-};
+use maniac_sqlite_format::{Affinity, Collation, Column, Generated, KeyPart, Schema, SchemaRow, Table};
 use maniac_store::Snapshot;
 
 pub use self::apply::{ShadowChanges, Translated, translate};
@@ -32,8 +30,9 @@ pub use self::replaced::Replacements;
 use self::replaced::ShadowRule;
 use super::columns::MergedTable;
 use super::lineages::{Lineage, Schemas, SideTable};
-use super::plan::{Index, IndexStep, MergePlan, Refusal};
+use super::plan::{Index, IndexStep, MergePlan};
 use super::tables::{Decision, RowsFrom, identity, tables_of};
+use crate::conflict::Conflict;
 pub use content::virtual_tables;
 
 const RENUMBERED: &str = "it indexes some of the rows of a table whose rowids are not its key, and change in a merge";
@@ -96,7 +95,7 @@ impl Merge<'_> {
     fn refuse(&mut self, table: &VirtualTable, reason: &str) {
         let reason =
             format!("{reason}; to merge the rest, drop this table on both branches and recreate it afterwards");
-        self.plan.refusals.push(Refusal { table: table.table.name.clone(), reason });
+        self.plan.refusals.push(Conflict::of_virtual_table(&table.table.name, &reason));
     }
 
     fn then(&mut self, table: &VirtualTable, step: IndexStep) {
@@ -155,11 +154,7 @@ impl Merge<'_> {
                 // The shadow tables of an unknown module are merged as ordinary tables.
                 if theirs.known {
                     for table in &theirs.storage {
-                        self.plan.push(
-                            "table",
-                            &table.name,
-                            format!("DELETE FROM main.{}", quote_identifier(&table.name)),
-                        );
+                        self.plan.push_for_table("DELETE FROM", &table.name);
                         replaced.rules.remove(&table.name.to_ascii_lowercase());
                         self.whole_from_source(&table.name);
                     }
@@ -335,7 +330,7 @@ impl Merge<'_> {
         for table in theirs.storage_with_hidden_rowids() {
             let old = ours.and_then(|ours| ours.storage.iter().find(|old| old.sql == table.sql));
             if old.is_none() {
-                self.plan.push("table", &table.name, format!("DELETE FROM main.{}", quote_identifier(&table.name)));
+                self.plan.push_for_table("DELETE FROM", &table.name);
             }
             let columns = identity(table).into_iter().map(|column| old.and(column)).collect();
             let pair = TableMatch { old: old.map(by_rowid), new: Some(by_rowid(table)), columns };
