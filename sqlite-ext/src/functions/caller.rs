@@ -10,8 +10,9 @@ use rusqlite::functions::{ConnectionRef, Context};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Result};
 
+use super::progress::Progress;
 use crate::connection::{StoreVfs, branch_of, schema_of, with_session};
-use crate::errors::{VfsError, VfsResult, sql};
+use crate::errors::{VfsError, VfsResult, invalid_call, sql};
 use crate::last_error;
 use crate::vfs::Database;
 
@@ -43,6 +44,12 @@ pub fn point(context: &Context<'_>, index: usize) -> Result<Point> {
 /// Reads an optional text argument. Returns `None` if it is missing or NULL.
 pub fn optional(context: &Context<'_>, index: usize) -> Result<Option<String>> {
     if index < context.len() { context.get(index) } else { Ok(None) }
+}
+
+/// Returns true if the call has an argument at `index`, which can only be `word`.
+pub fn flag(context: &Context<'_>, index: usize, word: &str, usage: &str) -> Result<bool> {
+    let is_given = index < context.len();
+    if is_given && context.get_raw(index) != word.into() { Err(invalid_call(usage)) } else { Ok(is_given) }
 }
 
 /// Runs `call` with the calling connection and its branch. The connection's `main` must be a store
@@ -108,4 +115,13 @@ pub fn with_store<T>(context: &Context<'_>, call: impl FnOnce(&mut Database) -> 
 pub fn should_continue(context: &Context<'_>) -> Result<impl Fn() -> bool> {
     let connection = connection(context)?;
     Ok(move || !StoreVfs.is_interrupted(&connection))
+}
+
+/// Returns a closure that shows completed and total bytes, and returns false after an interrupt.
+pub fn progress(context: &Context<'_>, verb: &'static str) -> Result<impl Fn(u64, u64) -> bool> {
+    let (should_continue, bar) = (should_continue(context)?, Progress::new(verb));
+    Ok(move |done, total| {
+        bar.report(done, total);
+        should_continue()
+    })
 }

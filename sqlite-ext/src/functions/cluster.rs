@@ -9,8 +9,7 @@ use rusqlite::Result;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 
-use super::caller::{should_continue, with_store};
-use super::progress::Progress;
+use super::caller::{progress, should_continue, with_store};
 use crate::errors::invalid_call;
 use crate::vfs::finish_uploads;
 
@@ -29,11 +28,7 @@ pub fn create(context: &Context<'_>) -> Result<i64> {
 
 pub fn recover(context: &Context<'_>) -> Result<i64> {
     let path: String = context.get(0)?;
-    let (is_wanted, mut progress) = (should_continue(context)?, Progress::new("recovered"));
-    let mut report = |copied, total| {
-        progress.report(copied, total);
-        is_wanted()
-    };
+    let mut report = progress(context, "recovered")?;
     with_store(context, |database| Ok(database.store().backup().recover_node(Path::new(&path), &mut report)?.0 as i64))
 }
 

@@ -7,29 +7,19 @@ use maniac_base::BranchId;
 use maniac_follow::FileFollower;
 use rusqlite::Result;
 use rusqlite::functions::Context;
-use rusqlite::types::ValueRef;
 
-use super::caller::{connection, should_continue};
-use super::progress::Progress;
+use super::caller::{connection, flag, progress};
 use super::transfer::check_is_path;
 use crate::connection::with_session;
-use crate::errors::{VfsError, invalid_call, sql};
+use crate::errors::{VfsError, sql};
 
 /// The call fails if a follower in another process makes no progress for this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn call(context: &Context<'_>) -> Result<i64> {
     let path: Option<String> = context.get(0)?;
-    let replaces = match context.len() {
-        1 => false,
-        _ if context.get_raw(1) == ValueRef::Text(b"replace") => true,
-        _ => return Err(invalid_call("maniac_follow takes a path, and optionally 'replace'")),
-    };
-    let (should_continue, mut progress) = (should_continue(context)?, Progress::new("compared"));
-    let mut report = |done, total| {
-        progress.report(done, total);
-        should_continue()
-    };
+    let replaces = flag(context, 1, "replace", "maniac_follow takes a path, and optionally 'replace'")?;
+    let mut report = progress(context, "compared")?;
     with_session(&*connection(context)?, |session| {
         if session.database.has_write_transaction() {
             return Err(VfsError::input("maniac_follow cannot run inside a transaction that writes; commit first"));

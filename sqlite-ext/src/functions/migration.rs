@@ -1,7 +1,5 @@
 //! Implements the functions for online migrations. `catalog` describes each of them.
 
-use std::cell::RefCell;
-
 use maniac_history::migration::State;
 use maniac_migrate::{MigrateError, Migration, Observer};
 use maniac_sqlite_host::Branch;
@@ -19,8 +17,8 @@ fn observe<T>(
     function: &str,
     step: impl FnOnce(&Branch, &str, Observer<'_>) -> VfsResult<T>,
 ) -> Result<T> {
-    let (name, bar): (String, _) = (context.get(0)?, RefCell::new(Progress::new("migrated")));
-    let report = |state: State, percent| bar.borrow_mut().report_percent(state.name(), percent);
+    let (name, bar): (String, _) = (context.get(0)?, Progress::new("migrated"));
+    let report = |state: State, percent| bar.report_percent(state.name(), percent);
     let observer = Observer { should_continue: &should_continue(context)?, report: &report };
     with_own_transaction(context, function, |_, branch| step(&branch, &name, observer))
 }

@@ -1,5 +1,6 @@
 //! Shows the progress of long calls on standard error, if that is a terminal.
 
+use std::cell::OnceCell;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -13,30 +14,30 @@ const PERCENT_TEMPLATE: &str = "maniac: {percent:>3}% {msg} [{wide_bar}] {prefix
 pub struct Progress {
     verb: &'static str,
     start: Instant,
-    bar: Option<ProgressBar>,
+    bar: OnceCell<ProgressBar>,
 }
 
 impl Progress {
     pub fn new(verb: &'static str) -> Progress {
-        Progress { verb, start: Instant::now(), bar: None }
+        Progress { verb, start: Instant::now(), bar: OnceCell::new() }
     }
 
     /// Updates the bar. The amounts are in bytes.
-    pub fn report(&mut self, completed: u64, total: u64) {
+    pub fn report(&self, completed: u64, total: u64) {
         self.update(TEMPLATE, completed, total);
     }
 
     /// Updates a bar that has a phase instead of a rate.
-    pub fn report_percent(&mut self, phase: &'static str, percent: u8) {
+    pub fn report_percent(&self, phase: &'static str, percent: u8) {
         self.update(PERCENT_TEMPLATE, percent.into(), 100);
-        self.bar.iter().filter(|bar| bar.prefix() != phase).for_each(|bar| bar.set_prefix(phase));
+        self.bar.get().iter().filter(|bar| bar.prefix() != phase).for_each(|bar| bar.set_prefix(phase));
     }
 
-    fn update(&mut self, template: &str, completed: u64, total: u64) {
+    fn update(&self, template: &str, completed: u64, total: u64) {
         if total == 0 || self.start.elapsed() < DELAY {
             return;
         }
-        let bar = self.bar.get_or_insert_with(|| {
+        let bar = self.bar.get_or_init(|| {
             let style = ProgressStyle::with_template(template).expect("the template is valid").progress_chars("=> ");
             let bar = ProgressBar::new(total).with_style(style).with_message(self.verb).with_position(completed);
             // The work before the delay must not count towards the rate.

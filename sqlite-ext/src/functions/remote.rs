@@ -9,20 +9,17 @@ use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 use serde_json::json;
 
-use super::caller::{point, should_continue, version_ref, with_store};
+use super::caller::{flag, optional, point, progress, should_continue, version_ref, with_store};
 use super::integrity::check_restored;
-use super::progress::Progress;
 use crate::errors::{VfsError, invalid_call, sql};
 
 pub fn connect(context: &Context<'_>) -> Result<Option<String>> {
     let url: Option<String> = context.get(0)?;
-    let options: Option<String> = if context.len() > 1 { context.get(1)? } else { None };
+    let options = optional(context, 1)?.unwrap_or_default();
     let should_continue = should_continue(context)?;
     with_store(context, |database| {
         match &url {
-            Some(url) => {
-                maniac_remote::connect(database.store(), url, options.as_deref().unwrap_or(""), &should_continue)?
-            }
+            Some(url) => maniac_remote::connect(database.store(), url, &options, &should_continue)?,
             None => maniac_remote::disconnect(database.store())?,
         }
         Ok(database.store().upload_state().remote()?.map(|remote| remote.url))
@@ -62,20 +59,8 @@ pub fn wait(context: &Context<'_>) -> Result<i64> {
 pub fn restore(context: &Context<'_>) -> Result<i64> {
     let (url, path): (String, String) = (context.get(0)?, context.get(1)?);
     let at = if context.len() > 2 { version_ref(context.get_raw(2)).transpose()? } else { None };
-    let options = match context.len() {
-        0..=3 => None,
-        _ => match context.get_raw(3) {
-            ValueRef::Null => None,
-            _ => Some(context.get::<String>(3)?),
-        },
-    };
-    let should_continue = should_continue(context)?;
-    let progress = std::cell::RefCell::new(Progress::new("restored"));
-    let report = |done, all| {
-        progress.borrow_mut().report(done, all);
-        should_continue()
-    };
-    let options = options.unwrap_or_default();
+    let options = optional(context, 3)?.unwrap_or_default();
+    let report = progress(context, "restored")?;
     let version = maniac_remote::restore(&url, &options, Path::new(&path), at.as_ref(), &report).map_err(sql)?;
     if maniac_remote::asks_for_integrity_check(&options) {
         check_restored(&path).map_err(sql)?;
@@ -84,21 +69,12 @@ pub fn restore(context: &Context<'_>) -> Result<i64> {
 }
 
 pub fn fetch(context: &Context<'_>) -> Result<i64> {
-    let should_continue = should_continue(context)?;
-    let progress = std::cell::RefCell::new(Progress::new("fetched"));
-    let report = |done, all| {
-        progress.borrow_mut().report(done, all);
-        should_continue()
-    };
+    let report = progress(context, "fetched")?;
     with_store(context, |database| Ok(maniac_remote::fetch_rest(database.store().path(), &report)? as i64))
 }
 
 pub fn gc(context: &Context<'_>) -> Result<String> {
-    let dry_run = match context.len() {
-        0 => false,
-        _ if context.get_raw(0) == ValueRef::Text(b"dry run") => true,
-        _ => return Err(invalid_call("maniac_gc_remote takes no argument, or 'dry run'")),
-    };
+    let dry_run = flag(context, 0, "dry run", "maniac_gc_remote takes no argument, or 'dry run'")?;
     let should_continue = should_continue(context)?;
     let garbage = with_store(context, |database| {
         Ok(maniac_remote::collect_garbage(database.store(), dry_run, &should_continue)?)

@@ -9,15 +9,14 @@ use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 use serde_json::json;
 
-use super::caller::{should_continue, with_store};
+use super::caller::{connection, flag, progress, should_continue, with_store};
 use super::{key, transfer};
 use crate::errors::{invalid_call, sql};
 use crate::vfs;
 
 pub fn import(context: &Context<'_>) -> Result<i64> {
     let path: String = context.get(0)?;
-    // SAFETY: the connection is the one that is calling the function.
-    let connection = unsafe { context.get_connection() }?;
+    let connection = connection(context)?;
     if !connection.is_autocommit() {
         return Err(invalid_call("maniac_import cannot run inside a transaction"));
     }
@@ -29,8 +28,8 @@ pub fn import(context: &Context<'_>) -> Result<i64> {
 
 pub fn export(context: &Context<'_>) -> Result<i64> {
     let path: String = context.get(0)?;
-    let should_continue = should_continue(context)?;
-    with_store(context, |database| transfer::export(database, &path, &should_continue))
+    let mut report = progress(context, "exported")?;
+    with_store(context, |database| transfer::export(database, &path, &mut report))
 }
 
 pub fn backup(context: &Context<'_>) -> Result<i64> {
@@ -62,11 +61,7 @@ pub fn rekey(context: &Context<'_>) -> Result<String> {
 }
 
 pub fn gc(context: &Context<'_>) -> Result<String> {
-    let dry_run = match context.len() {
-        0 => false,
-        _ if context.get_raw(0) == ValueRef::Text(b"dry run") => true,
-        _ => return Err(invalid_call("maniac_gc takes no argument, or 'dry run'")),
-    };
+    let dry_run = flag(context, 0, "dry run", "maniac_gc takes no argument, or 'dry run'")?;
     let garbage = with_store(context, |database| {
         let store = database.store();
         Ok(if dry_run { store.garbage_collector().dry_run()? } else { store.garbage_collector().collect()? })

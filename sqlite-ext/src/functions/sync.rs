@@ -1,6 +1,5 @@
 //! Implements the functions for clones. `catalog` describes each of them.
 
-use std::cell::RefCell;
 use std::time::Duration;
 
 use maniac_base::{BranchId, duration};
@@ -23,8 +22,8 @@ use crate::vfs::PROCESS;
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 fn progress(verb: &'static str) -> impl Fn(u64, u64) {
-    let bar = RefCell::new(Progress::new(verb));
-    move |done, total| bar.borrow_mut().report(done, total)
+    let bar = Progress::new(verb);
+    move |done, total| bar.report(done, total)
 }
 
 pub fn clone(context: &Context<'_>) -> Result<i64> {

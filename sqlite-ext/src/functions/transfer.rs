@@ -68,7 +68,7 @@ pub fn import(
 }
 
 /// Writes this connection's snapshot to a new plain file, and returns its size in bytes.
-pub fn export(database: &mut Database, path: &str, should_continue: &dyn Fn() -> bool) -> VfsResult<i64> {
+pub fn export(database: &mut Database, path: &str, report: &mut dyn FnMut(u64, u64) -> bool) -> VfsResult<i64> {
     check_is_path(path)?;
     let folder = Path::new(".").join(path).parent().and_then(|folder| folder.canonicalize().ok());
     if folder.is_some_and(|folder| folder.starts_with(database.store().path())) {
@@ -87,12 +87,7 @@ pub fn export(database: &mut Database, path: &str, should_continue: &dyn Fn() ->
         let message = format!("{leftover} would corrupt the exported file: choose another name, or move it away");
         return Err(VfsError::new(Kind::Exists, message));
     }
-    let (snapshot, mut progress) = (database.snapshot()?, Progress::new("exported"));
-    let bytes = maniac_connection::export(&snapshot, Path::new(path), &mut |written, total| {
-        progress.report(written, total);
-        should_continue()
-    })?;
-    Ok(bytes as i64)
+    Ok(maniac_connection::export(&database.snapshot()?, Path::new(path), report)? as i64)
 }
 
 /// Copies the whole store, and returns the latest version in the copy.
@@ -101,7 +96,7 @@ pub fn backup(database: &mut Database, path: &str, is_interrupted: &dyn Fn() -> 
         let message = "maniac_backup cannot run inside a transaction that has written; commit or roll back first";
         return Err(VfsError::input(message));
     }
-    let mut progress = Progress::new("backed up");
+    let progress = Progress::new("backed up");
     let version = database.store().backup().create(Path::new(path), &mut |copied, total| {
         progress.report(copied, total);
         !is_interrupted()
@@ -140,7 +135,7 @@ fn copy(
 ) -> rusqlite::Result<()> {
     let page_size: u32 = from.pragma_query_value(None, "page_size", |row| row.get(0))?;
     let (backup, began) = (Backup::new(from, to)?, Instant::now());
-    let mut reporter = Progress::new("imported");
+    let reporter = Progress::new("imported");
     while should_continue() {
         match backup.step(PAGES_PER_STEP)? {
             StepResult::Done => return Ok(()),

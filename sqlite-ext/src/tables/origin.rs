@@ -3,42 +3,39 @@
 use maniac_base::BranchId;
 use maniac_history::relations::{Field, Relation, Rows, Type};
 use maniac_sync::{Location, SyncError, Tracking};
-use rusqlite::types::Value;
 
-use super::table_function::TableFunction;
+use super::table_function::{Arguments, TableFunction};
 use crate::errors::VfsResult;
 use crate::session::Session;
 
-pub struct Origin;
+const RELATION: Relation = Relation {
+    name: "maniac_origin",
+    description: "Reports the origin that the store pushes to and pulls from, without contacting it.",
+    columns: &[
+        ("url", Type::Text),
+        ("commits", Type::Integer),
+        ("has_unpushed", Type::Integer),
+        ("has_unmerged", Type::Integer),
+        ("is_syncing", Type::Integer),
+        ("last_error", Type::Text),
+    ],
+};
 
-impl TableFunction for Origin {
-    const RELATION: Relation = Relation {
-        name: "maniac_origin",
-        description: "Reports the origin that the store pushes to and pulls from, without contacting it.",
-        columns: &[
-            ("url", Type::Text),
-            ("commits", Type::Integer),
-            ("has_unpushed", Type::Integer),
-            ("has_unmerged", Type::Integer),
-            ("is_syncing", Type::Integer),
-            ("last_error", Type::Text),
-        ],
+pub const ORIGIN: TableFunction = TableFunction::new(RELATION, origin);
+
+fn origin(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
+    let store = session.database.store();
+    let Some(tracking) = Tracking::read(store)? else { return Ok(Box::new(std::iter::empty())) };
+    let url = match Location::of(store) {
+        Err(SyncError::NoOrigin { .. }) => None,
+        location => Some(location?.url().to_owned()),
     };
-
-    fn rows(session: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
-        let store = session.database.store();
-        let Some(tracking) = Tracking::read(store)? else { return Ok(Box::new(std::iter::empty())) };
-        let url = match Location::of(store) {
-            Err(SyncError::NoOrigin { .. }) => None,
-            location => Some(location?.url().to_owned()),
-        };
-        let divergence = tracking.divergence(&store.newest_snapshot(BranchId::MAIN)?.1)?;
-        let thread = session.background_sync.as_ref();
-        let mut row = vec![url.into(), Field::Integer(tracking.commits() as i64)];
-        row.extend(
-            [divergence.has_outgoing, divergence.has_incoming, thread.is_some()].map(|is| Field::Integer(is.into())),
-        );
-        row.push(thread.and_then(|thread| thread.control.last_error.lock().clone()).into());
-        Ok(Box::new(std::iter::once(Ok(row))))
-    }
+    let divergence = tracking.divergence(&store.newest_snapshot(BranchId::MAIN)?.1)?;
+    let thread = session.background_sync.as_ref();
+    let mut row = vec![url.into(), Field::Integer(tracking.commits() as i64)];
+    row.extend(
+        [divergence.has_outgoing, divergence.has_incoming, thread.is_some()].map(|is| Field::Integer(is.into())),
+    );
+    row.push(thread.and_then(|thread| thread.control.last_error.lock().clone()).into());
+    Ok(Box::new(std::iter::once(Ok(row))))
 }

@@ -1,75 +1,43 @@
-//! The tables without arguments whose rows both hosts share.
+//! The tables that report the state of a store.
 
-use maniac_history::relations::{self, Relation, Rows};
-use rusqlite::types::Value;
+use std::path::Path;
 
-use super::table_function::TableFunction;
+use maniac_history::relations::{self, Rows};
+use maniac_inspect::StoreTables;
+use maniac_monitor::{Observation, StoreStatus};
+use maniac_store::KeyChoice;
+
+use super::table_function::{Arguments, TableFunction};
 use crate::errors::VfsResult;
 use crate::session::Session;
 
-/// `maniac_branches`: one row per branch.
-pub struct Branches;
+pub const STORE: TableFunction = TableFunction::new(relations::STORE, store);
 
-impl TableFunction for Branches {
-    const RELATION: Relation = relations::BRANCHES;
-
-    fn rows(Session { database, .. }: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
-        Ok(relations::branches(database.store())?)
-    }
+fn store(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows> {
+    let version = database.version()?;
+    Ok(relations::store(database.store(), database.branch(), version)?)
 }
 
-/// `maniac_follower`: one row if the store follows a plain file.
-pub struct Follower;
+pub const METRICS: TableFunction = TableFunction::new(maniac_inspect::METRICS, metrics);
 
-impl TableFunction for Follower {
-    const RELATION: Relation = maniac_follow::FOLLOWER;
-
-    fn rows(Session { database, .. }: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
-        Ok(maniac_follow::follower(database.store())?)
-    }
+fn metrics(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows> {
+    let status = StoreStatus::read(&StoreTables::new(database.store().clone()));
+    Ok(maniac_inspect::metrics(&Observation { stores: vec![status], ..Observation::default() }))
 }
 
-/// `maniac_migrations`: one row per online migration.
-pub struct Migrations;
+pub const FSCK: TableFunction = TableFunction {
+    arguments: &[("path", "TEXT")],
+    is_innocuous: false,
+    rows_without_store: fsck_path,
+    ..TableFunction::new(relations::FSCK, fsck)
+};
 
-impl TableFunction for Migrations {
-    const RELATION: Relation = relations::MIGRATIONS;
-
-    fn rows(Session { database, .. }: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
-        Ok(relations::migrations(database.store())?)
-    }
+fn fsck(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows> {
+    Ok(relations::fsck(database.store().fsck().check()?))
 }
 
-/// `maniac_remote`: one row if the store is uploaded to object storage.
-pub struct Remote;
-
-impl TableFunction for Remote {
-    const RELATION: Relation = relations::REMOTE;
-
-    fn rows(Session { database, .. }: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
-        Ok(relations::remote(database.store())?)
-    }
-}
-
-/// `maniac_store`: one row about the open store.
-pub struct Store;
-
-impl TableFunction for Store {
-    const RELATION: Relation = relations::STORE;
-
-    fn rows(Session { database, .. }: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
-        let version = database.version()?;
-        Ok(relations::store(database.store(), database.branch(), version)?)
-    }
-}
-
-/// `maniac_tags`: one row per tag.
-pub struct Tags;
-
-impl TableFunction for Tags {
-    const RELATION: Relation = relations::TAGS;
-
-    fn rows(Session { database, .. }: &mut Session, _: &[Option<Value>]) -> VfsResult<Rows> {
-        Ok(relations::tags(database.store())?)
-    }
+/// Checks a store by path, because a corrupt store may fail to open.
+fn fsck_path(arguments: &Arguments) -> VfsResult<Option<Rows>> {
+    let Some(path) = arguments.text("path")? else { return Ok(None) };
+    Ok(Some(relations::fsck(maniac_store::fsck(Path::new(&path), maniac_remote::open_options(), &KeyChoice::Ambient)?)))
 }

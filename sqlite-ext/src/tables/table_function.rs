@@ -5,7 +5,6 @@
 use std::borrow::Cow;
 use std::ffi::{CStr, CString, c_int};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::marker::PhantomData;
 
 use maniac_base::Version;
 use maniac_history::relations::{Field, FunctionInfo, Point, Relation, Row, Rows, Type};
@@ -22,65 +21,62 @@ use crate::last_error::ErrorSlot;
 use crate::session::Session;
 
 /// A table-valued function over the connection's store.
-pub trait TableFunction: 'static {
-    const RELATION: Relation;
+pub struct TableFunction {
+    pub relation: Relation,
     /// The name and declared type of each argument. The type may be empty.
-    const ARGUMENTS: &'static [(&'static str, &'static str)] = &[];
-    /// How many of the leading `ARGUMENTS` must be given.
-    const REQUIRED: usize = 0;
+    pub arguments: &'static [(&'static str, &'static str)],
+    /// How many of the leading `arguments` must be given.
+    pub required: usize,
     /// The conditions, as column index and operator, that are pushed down to `rows`. SQLite checks
     /// them again, so `rows` may return extra rows.
-    const FILTERS: &'static [(usize, IndexConstraintOp)] = &[];
-
+    pub filters: &'static [(usize, IndexConstraintOp)],
     /// True if untrusted views may use the function, because it reads only the connection's store.
-    const IS_INNOCUOUS: bool = true;
-
-    /// Returns the rows. `arguments` has an entry for each of `ARGUMENTS` and then for each of
-    /// `FILTERS`, which is `None` if it was not given.
-    fn rows(session: &mut Session, arguments: &[Option<Value>]) -> VfsResult<Rows>;
-
+    pub is_innocuous: bool,
+    pub rows: fn(&mut Session, &Arguments) -> VfsResult<Rows>,
     /// Returns the rows if the call does not need the connection's store. Otherwise `rows` is
     /// called.
-    fn rows_without_store(_: &[Option<Value>]) -> VfsResult<Option<Rows>> {
-        Ok(None)
+    pub rows_without_store: fn(&Arguments) -> VfsResult<Option<Rows>>,
+}
+
+impl TableFunction {
+    /// Declares an innocuous function without arguments.
+    pub const fn new(relation: Relation, rows: fn(&mut Session, &Arguments) -> VfsResult<Rows>) -> TableFunction {
+        let rows_without_store = |_: &Arguments| Ok(None);
+        TableFunction {
+            relation,
+            arguments: &[],
+            required: 0,
+            filters: &[],
+            is_innocuous: true,
+            rows,
+            rows_without_store,
+        }
     }
 }
 
-/// A [`TableFunction`] as a value, so that all of them fit in one list.
-pub struct TableEntry {
-    pub register: fn(&Connection, &ErrorSlot) -> Result<()>,
-    pub describe: fn() -> FunctionInfo,
-}
-
-impl TableEntry {
-    pub const fn of<T: TableFunction>() -> TableEntry {
-        TableEntry { register: register::<T>, describe: describe::<T> }
-    }
-}
-
-fn describe<T: TableFunction>() -> FunctionInfo {
-    let Relation { name, description, columns } = T::RELATION;
-    let (required, optional) = T::ARGUMENTS.split_at(T::REQUIRED);
+pub fn describe(function: &TableFunction) -> FunctionInfo {
+    let Relation { name, description, columns } = function.relation;
+    let (required, optional) = function.arguments.split_at(function.required);
     let required = required.iter().map(|(name, _)| name.to_string());
     let parameters = required.chain(optional.iter().map(|(name, _)| format!("[{name}]"))).collect();
     let columns = columns.iter().map(|(name, _)| *name).collect();
     FunctionInfo { name, description, is_table: true, parameters, columns, aliases: &[] }
 }
 
-fn register<T: TableFunction>(connection: &Connection, error_slot: &ErrorSlot) -> Result<()> {
-    let module = const { &Module::<Table<T>>::eponymous_only_module() };
-    connection.create_module(T::RELATION.name, module, Some(error_slot.clone()))
+pub fn register(function: &'static TableFunction, connection: &Connection, error_slot: &ErrorSlot) -> Result<()> {
+    let module = const { &Module::<Table>::eponymous_only_module() };
+    connection.create_module(function.relation.name, module, Some((function, error_slot.clone())))
 }
 
 /// Returns the `CREATE TABLE` statement: the result columns, then a hidden column per argument.
-fn declaration<T: TableFunction>() -> CString {
+fn declaration(function: &TableFunction) -> CString {
     let column = |(name, kind): &(&str, Type)| match kind {
         Type::Integer => format!("\"{name}\" INTEGER"),
         Type::Real => format!("\"{name}\" REAL"),
         Type::Text | Type::Time => format!("\"{name}\" TEXT"),
     };
-    let columns = T::RELATION.columns.iter().map(column);
-    let arguments = T::ARGUMENTS.iter().map(|(name, kind)| format!("\"{name}\" {kind} HIDDEN"));
+    let columns = function.relation.columns.iter().map(column);
+    let arguments = function.arguments.iter().map(|(name, kind)| format!("\"{name}\" {kind} HIDDEN"));
     let all = columns.chain(arguments).collect::<Vec<_>>().join(", ");
     CString::new(format!("CREATE TABLE x({all})")).expect("names without a zero")
 }
@@ -96,44 +92,42 @@ fn value(field: &Field) -> Value {
 }
 
 #[repr(C)]
-struct Table<T> {
+struct Table {
     /// Must be first.
     base: ffi::sqlite3_vtab,
-    db: *mut ffi::sqlite3,
+    db: Connection,
     error_slot: ErrorSlot,
-    function: PhantomData<T>,
+    function: &'static TableFunction,
 }
 
 // SAFETY: the struct is `repr(C)` and begins with the base, as the trait requires.
-unsafe impl<T: TableFunction> VTab<'_> for Table<T> {
-    type Aux = ErrorSlot;
-    type Cursor = Cursor<T>;
+unsafe impl<'t> VTab<'t> for Table {
+    type Aux = (&'static TableFunction, ErrorSlot);
+    type Cursor = Cursor<'t>;
 
     fn connect(
         db: &mut VTabConnection,
-        error_slot: Option<&ErrorSlot>,
+        registered: Option<&Self::Aux>,
         _: &[u8],
         _: &[u8],
         _: &[u8],
         _: &[&[u8]],
     ) -> Result<(Cow<'static, CStr>, Self)> {
-        db.config(if T::IS_INNOCUOUS { VTabConfig::Innocuous } else { VTabConfig::DirectOnly })?;
+        let (function, error_slot) = registered.cloned().ok_or(rusqlite::Error::InvalidQuery)?;
+        db.config(if function.is_innocuous { VTabConfig::Innocuous } else { VTabConfig::DirectOnly })?;
         // SAFETY: the handle is kept for as long as the table, which the connection outlives.
-        let db = unsafe { db.handle() };
-        let error_slot = error_slot.cloned().unwrap_or_default();
-        Ok((
-            Cow::Owned(declaration::<T>()),
-            Table { base: ffi::sqlite3_vtab::default(), db, error_slot, function: PhantomData },
-        ))
+        let db = unsafe { Connection::from_handle(db.handle()) }?;
+        Ok((declaration(function).into(), Table { base: ffi::sqlite3_vtab::default(), db, error_slot, function }))
     }
 
-    /// Claims the equality constraints on hidden columns, and those in `FILTERS`. Bit n of the
+    /// Claims the equality constraints on hidden columns, and those in `filters`. Bit n of the
     /// index number is set if value n is passed.
     fn best_index(&self, info: &mut IndexInfo) -> Result<bool> {
-        let mut chosen = vec![None; T::ARGUMENTS.len() + T::FILTERS.len()];
+        let function = self.function;
+        let mut chosen = vec![None; function.arguments.len() + function.filters.len()];
         for (at, constraint) in info.constraints().enumerate() {
             let column = constraint.column() as usize;
-            let slot = match column.checked_sub(T::RELATION.columns.len()) {
+            let slot = match column.checked_sub(function.relation.columns.len()) {
                 Some(argument) if constraint.operator() == IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_EQ => {
                     if !constraint.is_usable() {
                         return Ok(false);
@@ -142,8 +136,8 @@ unsafe impl<T: TableFunction> VTab<'_> for Table<T> {
                 }
                 Some(_) => None,
                 None => {
-                    let known = T::FILTERS.iter().position(|filter| *filter == (column, constraint.operator()));
-                    known.filter(|_| constraint.is_usable()).map(|n| T::ARGUMENTS.len() + n)
+                    let known = function.filters.iter().position(|filter| *filter == (column, constraint.operator()));
+                    known.filter(|_| constraint.is_usable()).map(|n| function.arguments.len() + n)
                 }
             };
             if let Some(slot) = slot.and_then(|slot| chosen.get_mut(slot)) {
@@ -157,7 +151,7 @@ unsafe impl<T: TableFunction> VTab<'_> for Table<T> {
                 plan |= 1 << n;
                 let mut usage = info.constraint_usage(*at);
                 usage.set_argv_index(used);
-                usage.set_omit(n < T::ARGUMENTS.len());
+                usage.set_omit(n < function.arguments.len());
             }
         }
         info.set_idx_num(plan);
@@ -165,45 +159,33 @@ unsafe impl<T: TableFunction> VTab<'_> for Table<T> {
         Ok(true)
     }
 
-    fn open(&mut self) -> Result<Cursor<T>> {
-        Ok(Cursor {
-            base: ffi::sqlite3_vtab_cursor::default(),
-            db: self.db,
-            error_slot: self.error_slot.clone(),
-            arguments: Vec::new(),
-            rows: None,
-            row: None,
-            function: PhantomData,
-        })
+    fn open(&'t mut self) -> Result<Cursor<'t>> {
+        let arguments = Arguments { declared: self.function.arguments, values: Vec::new() };
+        Ok(Cursor { base: ffi::sqlite3_vtab_cursor::default(), table: self, arguments, rows: None, row: None })
     }
 }
 
 #[repr(C)]
-struct Cursor<T> {
+struct Cursor<'t> {
     /// Must be first.
     base: ffi::sqlite3_vtab_cursor,
-    db: *mut ffi::sqlite3,
-    error_slot: ErrorSlot,
-    arguments: Vec<Option<Value>>,
+    table: &'t Table,
+    arguments: Arguments,
     rows: Option<Rows>,
     row: Option<Row>,
-    function: PhantomData<T>,
 }
 
 // SAFETY: the struct is `repr(C)` and begins with the base, as the trait requires.
-unsafe impl<T: TableFunction> VTabCursor for Cursor<T> {
+unsafe impl VTabCursor for Cursor<'_> {
     fn filter(&mut self, plan: c_int, _: Option<&str>, values: &Filters<'_>) -> Result<()> {
-        let mut values = values.iter();
-        self.arguments = (0..T::ARGUMENTS.len() + T::FILTERS.len())
-            .map(|n| if plan & 1 << n != 0 { values.next().map(Value::try_from).transpose() } else { Ok(None) })
+        let (function, mut values) = (self.table.function, values.iter());
+        self.arguments.values = (0..function.arguments.len() + function.filters.len())
+            .map(|n| (plan & 1 << n != 0).then(|| values.next()).flatten().map_or(Ok(Value::Null), Value::try_from))
             .collect::<Result<_, _>>()
             .map_err(|error| rusqlite::Error::ModuleError(error.to_string()))?;
-        let rows = catch_panic(|| match T::rows_without_store(&self.arguments).transpose() {
+        let rows = catch_panic(|| match (function.rows_without_store)(&self.arguments).transpose() {
             Some(rows) => rows,
-            // SAFETY: `db` is the connection that is running this query.
-            None => {
-                with_session(&unsafe { Connection::from_handle(self.db) }?, |session| T::rows(session, &self.arguments))
-            }
+            None => with_session(&self.table.db, |session| (function.rows)(session, &self.arguments)),
         });
         self.rows = Some(rows.map_err(|error| self.failed(error))?);
         self.next()
@@ -220,28 +202,28 @@ unsafe impl<T: TableFunction> VTabCursor for Cursor<T> {
     }
 
     fn column(&self, context: &mut Context, n: c_int) -> Result<()> {
-        let (n, columns) = (n as usize, T::RELATION.columns.len());
+        let (n, columns) = (n as usize, self.table.function.relation.columns.len());
         match n.checked_sub(columns) {
             None => context.set_result(&self.row.as_ref().and_then(|row| row.get(n)).map_or(Value::Null, value)),
-            Some(n) => context.set_result(self.arguments.get(n).and_then(Option::as_ref).unwrap_or(&Value::Null)),
+            Some(n) => context.set_result(self.arguments.values.get(n).unwrap_or(&Value::Null)),
         }
     }
 
     /// Returns a hash of the row, because SQLite deduplicates the branches of an OR by rowid.
     fn rowid(&self) -> Result<i64> {
         let mut hasher = DefaultHasher::new();
-        (&self.row, format!("{:?}", &self.arguments[..T::ARGUMENTS.len()])).hash(&mut hasher);
+        (&self.row, format!("{:?}", &self.arguments.values[..self.arguments.declared.len()])).hash(&mut hasher);
         Ok(hasher.finish() as i64)
     }
 }
 
-impl<T> Cursor<T> {
+impl Cursor<'_> {
     fn failed(&self, error: VfsError) -> rusqlite::Error {
-        rusqlite::Error::ModuleError(self.error_slot.record(error))
+        rusqlite::Error::ModuleError(self.table.error_slot.record(error))
     }
 }
 
-/// The FILTERS of a relation whose first column is the version.
+/// The filters of a relation whose first column is the version.
 pub const VERSION_FILTERS: [(usize, IndexConstraintOp); 5] = [
     (0, IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_EQ),
     (0, IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_GE),
@@ -251,9 +233,9 @@ pub const VERSION_FILTERS: [(usize, IndexConstraintOp); 5] = [
 ];
 
 /// Converts the values of `VERSION_FILTERS` to an exclusive lower and an inclusive upper bound.
-pub fn versions_within(filters: &[Option<Value>]) -> (Option<Version>, Option<Version>) {
+pub fn versions_within(filters: &[Value]) -> (Option<Version>, Option<Version>) {
     let bound = |n: usize| match filters[n] {
-        Some(Value::Integer(version)) => Some(Version(version.max(0) as u64)),
+        Value::Integer(version) => Some(Version(version.max(0) as u64)),
         _ => None,
     };
     let before = |version: Version| Version(version.0.saturating_sub(1));
@@ -262,22 +244,38 @@ pub fn versions_within(filters: &[Option<Value>]) -> (Option<Version>, Option<Ve
     (after.into_iter().flatten().max(), up_to.into_iter().flatten().min())
 }
 
-/// Reads an argument that refers to a point in history. Returns `None` if it is omitted or NULL.
-pub fn point_argument(argument: &Option<Value>, name: &str) -> VfsResult<Option<Point>> {
-    match argument {
-        None | Some(Value::Null) => Ok(None),
-        Some(Value::Integer(number)) => Ok(Some(Point::Version(*number))),
-        Some(Value::Text(text)) => Ok(Some(Point::Text(text.clone()))),
-        Some(other) => Err(wrong_type(name, "a version, time or tag", other)),
-    }
+/// The values of one call. Those that were not given are NULL.
+pub struct Arguments {
+    declared: &'static [(&'static str, &'static str)],
+    /// A value for each declared argument, and then for each filter.
+    values: Vec<Value>,
 }
 
-/// Reads a text argument. Returns `None` if it is omitted or NULL.
-pub fn text_argument(argument: &Option<Value>, name: &str) -> VfsResult<Option<String>> {
-    match argument {
-        None | Some(Value::Null) => Ok(None),
-        Some(Value::Text(text)) => Ok(Some(text.clone())),
-        Some(other) => Err(wrong_type(name, "a text", other)),
+impl Arguments {
+    pub fn filters(&self) -> &[Value] {
+        &self.values[self.declared.len()..]
+    }
+
+    /// Reads an argument that refers to a point in history.
+    pub fn point(&self, name: &str) -> VfsResult<Option<Point>> {
+        match self.named(name) {
+            Value::Null => Ok(None),
+            Value::Integer(number) => Ok(Some(Point::Version(*number))),
+            Value::Text(text) => Ok(Some(Point::Text(text.clone()))),
+            other => Err(wrong_type(name, "a version, time or tag", other)),
+        }
+    }
+
+    pub fn text(&self, name: &str) -> VfsResult<Option<String>> {
+        match self.named(name) {
+            Value::Null => Ok(None),
+            Value::Text(text) => Ok(Some(text.clone())),
+            other => Err(wrong_type(name, "a text", other)),
+        }
+    }
+
+    fn named(&self, name: &str) -> &Value {
+        &self.values[self.declared.iter().position(|(known, _)| *known == name).expect("a declared argument")]
     }
 }
 
