@@ -1,10 +1,10 @@
 //! Imports and exports plain SQLite files, and backs up whole stores.
 
-use std::ffi::CStr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version};
+use maniac_sqlite_host::private_connection::branch_uri;
 use maniac_store::StoreError;
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags, ffi};
@@ -43,7 +43,7 @@ pub fn import(
     from.execute_batch("BEGIN")
         .and_then(|()| from.query_row("SELECT count(*) FROM sqlite_schema", (), |row| row.get::<_, i64>(0)))
         .map_err(|error| failed(path, "cannot be read as a SQLite database", error))?;
-    let mut to = open_branch(&database.branch_uri()?)?;
+    let mut to = open_branch(&branch_uri(database.store(), database.branch())?)?;
     let have = i64::from(database.store().page_size());
     let asked: i64 =
         from.query_row("PRAGMA page_size", (), |row| row.get(0)).map_err(|e| failed(path, "page size", e))?;
@@ -68,7 +68,7 @@ pub fn import(
 }
 
 /// Writes this connection's snapshot to a new plain file, and returns its size in bytes.
-pub fn export(database: &mut Database, path: &str, should_continue: &dyn Fn() -> bool) -> VfsResult<i64> {
+pub fn export(database: &mut Database, path: &str, report: &mut dyn FnMut(u64, u64) -> bool) -> VfsResult<i64> {
     check_is_path(path)?;
     let folder = Path::new(".").join(path).parent().and_then(|folder| folder.canonicalize().ok());
     if folder.is_some_and(|folder| folder.starts_with(database.store().path())) {
@@ -87,13 +87,7 @@ pub fn export(database: &mut Database, path: &str, should_continue: &dyn Fn() ->
         let message = format!("{leftover} would corrupt the exported file: choose another name, or move it away");
         return Err(VfsError::new(Kind::Exists, message));
     }
-    let (version, mut progress) = (database.version()?, Progress::new("exported"));
-    let snapshot = database.store().snapshot(database.branch(), version)?;
-    let bytes = maniac_connection::export(&snapshot, Path::new(path), &mut |written, total| {
-        progress.report(written, total);
-        should_continue()
-    })?;
-    Ok(bytes as i64)
+    Ok(maniac_connection::export(&database.snapshot()?, Path::new(path), report)? as i64)
 }
 
 /// Copies the whole store, and returns the latest version in the copy.
@@ -102,7 +96,7 @@ pub fn backup(database: &mut Database, path: &str, is_interrupted: &dyn Fn() -> 
         let message = "maniac_backup cannot run inside a transaction that has written; commit or roll back first";
         return Err(VfsError::input(message));
     }
-    let mut progress = Progress::new("backed up");
+    let progress = Progress::new("backed up");
     let version = database.store().backup().create(Path::new(path), &mut |copied, total| {
         progress.report(copied, total);
         !is_interrupted()
@@ -130,8 +124,7 @@ fn open_branch(uri: &str) -> VfsResult<Connection> {
         | OpenFlags::SQLITE_OPEN_URI
         | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let name: &CStr = vfs::NAME;
-    Connection::open_with_flags_and_vfs(uri, flags, name).map_err(|error| failed(uri, "cannot be opened", error))
+    Connection::open_with_flags(uri, flags).map_err(|error| failed(uri, "cannot be opened", error))
 }
 
 fn copy(
@@ -142,7 +135,7 @@ fn copy(
 ) -> rusqlite::Result<()> {
     let page_size: u32 = from.pragma_query_value(None, "page_size", |row| row.get(0))?;
     let (backup, began) = (Backup::new(from, to)?, Instant::now());
-    let mut reporter = Progress::new("imported");
+    let reporter = Progress::new("imported");
     while should_continue() {
         match backup.step(PAGES_PER_STEP)? {
             StepResult::Done => return Ok(()),
