@@ -83,6 +83,7 @@ check: setup-check deny-tool proto-check ## check the format, lints, licences an
 	.venv/bin/ruff check
 	@for w in $(WORKSPACES); do echo "fmt $$w"; cargo fmt --manifest-path $$w --all -- --check || exit 1; done
 	@for w in $(WORKSPACES); do echo "clippy $$w"; (cd $$(dirname $$w) && cargo clippy --workspace --all-targets --locked -- -D warnings) || exit 1; done
+	@for w in . clients; do echo "clippy $$w without features"; (cd $$w && cargo clippy --workspace --all-targets --locked --no-default-features -- -D warnings) || exit 1; done
 	@for w in $(WORKSPACES); do echo "deny $$w"; $(DENY) --manifest-path $$w check --hide-inclusion-graph bans licenses sources || exit 1; done
 	@# Advisories come from a database on the network: without it that check is left out, and says so.
 	@if $(DENY) fetch db 2>/dev/null; then \

@@ -4,5 +4,5 @@ mod cursor;
 mod files;
 mod frame_queue;
 mod index;
-mod log_file;
+pub mod log_file;
 pub mod reader;
