@@ -9,7 +9,7 @@ use crate::node;
 use crate::tree::{self, Root};
 use crate::writer::Writer;
 
-impl Writer<'_> {
+impl Writer {
     /// Copies a database's items out of the obsolete packs, and returns its new root.
     ///
     /// # Errors

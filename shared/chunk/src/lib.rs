@@ -11,6 +11,7 @@
 #![warn(missing_docs)]
 
 mod address;
+mod bulk;
 mod cache;
 mod check;
 mod chunk;
@@ -30,6 +31,7 @@ mod tree;
 mod writer;
 
 pub use address::PackAddress;
+pub use bulk::BulkPages;
 pub use check::ReportCorruption;
 pub use chunk::Slot;
 pub use codec::Form;

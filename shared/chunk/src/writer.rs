@@ -29,8 +29,8 @@ const BUFFER: usize = 1 << 20;
 pub(crate) const UNFINISHED: &str = ".new";
 
 /// Builds one pack in a temporary file, which is removed unless [`Writer::finish`] is called.
-pub struct Writer<'a> {
-    packs: &'a Packs,
+pub struct Writer {
+    packs: Packs,
     number: u32,
     /// `None` if the store is not encrypted.
     cipher: Option<Cipher>,
@@ -55,18 +55,13 @@ pub struct Writer<'a> {
     finished: bool,
 }
 
-impl<'a> Writer<'a> {
+impl Writer {
     /// Starts a pack that may reference `packs`. The caller ensures that no other writer uses
     /// `number`. `dictionary` is the pack number of a Zstandard dictionary, or 0.
     ///
     /// # Errors
     /// `Corrupt` if the dictionary is invalid; `Io` if the file cannot be created.
-    pub fn begin(
-        packs: &'a Packs,
-        number: u32,
-        compression: Compression,
-        dictionary: u32,
-    ) -> Result<Writer<'a>, ChunkError> {
+    pub fn begin(packs: &Packs, number: u32, compression: Compression, dictionary: u32) -> Result<Writer, ChunkError> {
         let dictionary = if compression.method == Method::Zstd { dictionary } else { 0 };
         let trained = if dictionary == 0 { None } else { Some(packs.dictionary(dictionary)?) };
         let created = packs.disk.create_temporary(&packs.dir, "pack-", UNFINISHED);
@@ -82,7 +77,7 @@ impl<'a> Writer<'a> {
         let (salt, key) = (salt.transpose()?, packs.keys.as_ref().map(|keys| keys.newest()));
         let (store, page_size) = (packs.store, packs.page_size);
         Ok(Writer {
-            packs,
+            packs: packs.with(packs.numbers()),
             number,
             cipher: key.as_ref().zip(salt).map(|(key, salt)| pack::cipher(key, number, salt)),
             header: Header {
@@ -158,6 +153,16 @@ impl<'a> Writer<'a> {
             let slots = within.iter().map(|page| (page.0 - 1) % CHUNK);
             chunks.insert(no, self.changed_chunk(old, slots.zip(&bytes))?);
         }
+        Ok(self.replace_chunks(root, pages, chunks)?)
+    }
+
+    /// Returns a tree of `pages` pages that equals `root` except for `chunks`.
+    pub(crate) fn replace_chunks(
+        &mut self,
+        root: &Root,
+        pages: u32,
+        mut chunks: BTreeMap<u32, PackAddress>,
+    ) -> Result<Root, ChunkError> {
         if pages < root.pages {
             self.cut(root, pages, &mut chunks)?;
         }
@@ -404,7 +409,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-impl Drop for Writer<'_> {
+impl Drop for Writer {
     fn drop(&mut self) {
         if !self.finished {
             // If the process is killed instead, the next checkpoint removes the file.
@@ -413,7 +418,7 @@ impl Drop for Writer<'_> {
     }
 }
 
-impl Items for Writer<'_> {
+impl Items for Writer {
     fn page_size(&self) -> usize {
         self.packs.page_size()
     }

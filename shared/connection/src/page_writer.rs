@@ -43,7 +43,7 @@ impl PageWriter {
     pub fn new(store: &Arc<Store>) -> Result<PageWriter, ConnectionError> {
         let mut lock = store.write_lock(BranchId::MAIN)?;
         lock.acquire()?;
-        let transaction = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN)?);
+        let transaction = Transaction::in_background(store.appender().snapshot_to_write(BranchId::MAIN)?);
         let capture = store.attachment::<Captures>().of(BranchId::MAIN);
         Ok(PageWriter {
             lock,
@@ -148,7 +148,7 @@ impl PageWriter {
     /// `Store` if the branch cannot be read.
     pub fn rollback(&mut self) -> Result<(), ConnectionError> {
         let snapshot = self.transaction.base().store().appender().snapshot_to_write(BranchId::MAIN)?;
-        self.transaction = Transaction::new(snapshot);
+        self.transaction = Transaction::in_background(snapshot);
         Ok(())
     }
 

@@ -52,7 +52,7 @@ impl CorruptionMonitor {
         let (base, pages) = (transaction.base(), Resized { transaction, page_count });
         let is_settled = match &mut self.0 {
             Condition::Unknown => false,
-            Condition::Sound(structure) => structure.advance(base, &pages, transaction.written()).is_ok(),
+            Condition::Sound(structure) => structure.advance(base, &pages, transaction.written().into_iter()).is_ok(),
             Condition::Corrupt { .. } => true,
         };
         if is_settled {

@@ -165,14 +165,14 @@ impl Entries {
     /// Fills in an entry's changesets by comparing snapshots, if the log does not store them or if
     /// a table was unreadable before the entry.
     fn derive_changes(&mut self, mut entry: Entry, wanted: TableFilter<'_>) -> Result<Entry, HistoryError> {
-        if entry.kind != EntryKind::Transaction || !entry.derived && self.gaps.is_empty() {
-            return Ok(entry);
-        }
-        entry.derived = false;
         if entry.fast_forward {
             let snapshot = |at| self.store.snapshot(self.branch, at);
             entry.pages = snapshot(entry.base)?.differing_pages(&snapshot(entry.version)?)?;
         }
+        if entry.kind != EntryKind::Transaction || !entry.derived && self.gaps.is_empty() {
+            return Ok(entry);
+        }
+        entry.derived = false;
         let references = entry.references.take();
         if self.gaps.is_empty() {
             let snapshot = |at| self.store.snapshot(self.branch, at);

@@ -100,7 +100,7 @@ impl Machine {
     }
 
     fn source(&self) -> Arc<Store> {
-        let limits = Limits { segment_bytes: 2_000, ..Limits::default() };
+        let limits = Limits { segment_bytes: 2_000, transaction_bytes: 1, ..Limits::default() };
         let options = OpenOptions { create: true, limits, ..OpenOptions::default() };
         Store::open_on(self.disk.clone(), Path::new(SOURCE), options).unwrap()
     }
@@ -335,4 +335,72 @@ fn an_upload_that_panics_is_reported_and_starts_again() {
     PANICS.store(false, SeqCst);
     assert_eq!(crate::wait(&store, Version(1), timeout, &|| true).unwrap(), Version(1));
     assert_eq!(error(), None);
+}
+
+/// Commits all pages as a bulk transaction. Each holds the number of such commits.
+fn commit_bulk(store: &Arc<Store>, count: u64) -> Version {
+    let mut lock = store.write_lock(BranchId::MAIN).unwrap();
+    lock.acquire().unwrap();
+    let mut transaction = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
+    (1..=PAGES).for_each(|no| transaction.write(page_number(no), &page(count)).unwrap());
+    let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
+    let commit = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &payload };
+    store.commit(&[commit], Durability::Normal, &mut |_, _| ()).unwrap()[0]
+}
+
+/// Restores a version, and returns the count of `commit_bulk` that a branch has.
+fn restored_count(url: &str, at: Option<Version>, branch: &str) -> Result<u64, RemoteError> {
+    let machine = Machine::new(0, url);
+    machine.restore(at, FetchMode::Now)?;
+    let store = Store::open_on(machine.disk, Path::new(TARGET), OpenOptions::default()).unwrap();
+    assert_eq!(store.fsck().check().unwrap(), []);
+    let (_, snapshot) = store.newest_snapshot(store.refs().branch(branch).unwrap().id).unwrap();
+    let has = |count: &u64| (1..=snapshot.page_count()).all(|no| snapshot.page(PageNo(no)).unwrap() == page(*count));
+    Ok((0..9).find(has).expect("the pages are those of one commit"))
+}
+
+#[test]
+fn bulk_transactions_are_published_with_their_packs() {
+    let workload = |machine: &Machine, versions: &mut Vec<Version>, uploaded: &mut u64| {
+        let store = machine.source();
+        connect_bucket(&store, machine.bucket(), &|| true).unwrap();
+        for count in 1..=4 {
+            versions.push(commit_bulk(&store, count));
+            if count != 2 {
+                finish_on(&machine.disk, &store).unwrap();
+                *uploaded = count;
+            }
+        }
+    };
+    let (first, mut versions) = (Machine::new(0, "memory:///bulk"), Vec::new());
+    let calls = first.count_calls(|machine| workload(machine, &mut versions, &mut 0));
+    let outcomes = each_seed("bulk upload", 100, |seed| {
+        let (machine, mut uploaded) = (Machine::new(seed, &format!("memory:///bulk-{seed}")), 0);
+        machine.crash(calls, || workload(&machine, &mut Vec::new(), &mut uploaded));
+        let count = match restored_count(&machine.url, None, "main") {
+            Err(RemoteError::Empty { .. } | RemoteError::OutOfRange { newest: Version(0), .. }) => 0,
+            count => count.unwrap(),
+        };
+        assert!(count >= uploaded);
+        count
+    });
+    assert_outcomes(&outcomes, 4);
+
+    // The version of this branch needs an old checkpoint, and those of all later bulk transactions.
+    let store = first.source();
+    store.refs().create_branch("old", "main", Some(VersionRef::Version(versions[0]))).unwrap();
+    let branching = store.head();
+    store.refs().create_tag("later", BranchId::MAIN, None).unwrap();
+    finish_on(&first.disk, &store).unwrap();
+    assert_eq!(restored_count(&first.url, Some(branching), "old").unwrap(), 1);
+    for (version, count) in versions.iter().zip(1..) {
+        assert_eq!(restored_count(&first.url, Some(*version), "main").unwrap(), count);
+    }
+
+    // The log cannot replace a lost bulk checkpoint.
+    let checkpoints = BucketState::read(&first.bucket(), &|| true).unwrap().unwrap().index.checkpoints;
+    let lost = checkpoints.iter().rfind(|at| at.version < versions[3]).unwrap();
+    first.bucket().delete(&lost.name(), &|| true).unwrap();
+    let error = restored_count(&first.url, Some(versions[3]), "main").unwrap_err();
+    assert!(matches!(error, RemoteError::Incomplete { newest_intact, .. } if newest_intact == lost.version), "{error}");
 }

@@ -94,7 +94,13 @@ impl Store {
         if let Some(other) = commits.iter().find(|commit| size(commit) != size(&commits[0])) {
             return Err(StoreError::PageSize { store: size(&commits[0]), asked: size(other) });
         }
-        let stored: SmallVec<[EncodedTransaction<'_>; 1]> = commits.iter().map(EncodedTransaction::new).collect();
+        let bulk = match commits {
+            [commit] if !commit.payload.fast_forward => commit.transaction.checkpoint()?,
+            _ => None,
+        };
+        let checkpoint = bulk.as_ref().map(|bulk| bulk.version);
+        let stored: SmallVec<[EncodedTransaction<'_>; 1]> =
+            commits.iter().map(|commit| EncodedTransaction::new(commit, checkpoint)).collect();
         let requests = stored.iter().map(|stored| stored.request(commits.len() == 1)).collect::<Result<_, _>>()?;
         let versions =
             |first: Version| (0..commits.len() as u64).map(|n| Version(first.0 + n)).collect::<SmallVec<[_; 1]>>();
@@ -102,7 +108,7 @@ impl Store {
             appended(&versions(first), truncations);
             // An early release helps only if this commit waits for an fsync or for other nodes.
             // The next writer cannot build on a fast-forward before it is visible.
-            let can_follow = commits.iter().all(|commit| !commit.payload.fast_forward);
+            let can_follow = bulk.is_none() && commits.iter().all(|commit| !commit.payload.fast_forward);
             if can_follow && (durability == Durability::Full || self.log().is_replica()) {
                 for ((commit, stored), version) in commits.iter().zip(&stored).zip(versions(first)) {
                     let prepare = |next: &Snapshot| next.cache_assembled((version, truncations), stored.assembled());
@@ -127,7 +133,7 @@ impl Store {
     /// # Errors
     /// `Stale` if the branch has advanced, and `Log` if the base was truncated.
     pub fn proposal(self: &Arc<Self>, commit: &Commit<'_>) -> Result<EntryCopy, StoreError> {
-        ClusterAppender::new(self).build_entry(EncodedTransaction::new(commit).request(false)?)
+        ClusterAppender::new(self).build_entry(EncodedTransaction::new(commit, None).request(false)?)
     }
 
     /// Returns the sizes and the health of the store.

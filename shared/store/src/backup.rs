@@ -157,7 +157,8 @@ impl<'a> Backup<'a> {
     }
 
     /// Copies the oldest checkpoint and the newest, which holds the tagged versions, if the log has
-    /// been pruned. Returns the version after which to copy the log, and the bytes copied.
+    /// been pruned, and those with a bulk tree. Returns the version after which to copy the log, and
+    /// the bytes copied.
     fn copy_checkpoints(
         &self,
         head: Version,
@@ -165,15 +166,17 @@ impl<'a> Backup<'a> {
         should_continue: &mut dyn FnMut(u64, u64) -> bool,
     ) -> Result<(Option<Version>, u64), StoreError> {
         let disk = self.log.disk();
-        if self.log.start()? == Version(0) {
-            return Ok((None, 0));
-        }
         let mut checkpoints = catalog::list(&**disk, self.log.path())?;
         checkpoints.retain(|version| *version <= head);
-        let mut wanted: Vec<Version> = checkpoints.first().into_iter().chain(checkpoints.last()).copied().collect();
-        wanted.dedup();
-        let manifests =
-            wanted.into_iter().map(|version| Manifest::read(self.log, version)).collect::<Result<Vec<_>, _>>()?;
+        let (is_whole, mut manifests) = (self.log.start()? == Version(0), Vec::new());
+        for version in &checkpoints {
+            let manifest = Manifest::read(self.log, *version);
+            match !is_whole && [checkpoints.first(), checkpoints.last()].contains(&Some(version)) {
+                true => manifests.push(manifest?),
+                // The verification fails if an unreadable one is needed.
+                false => manifests.extend(StoreError::readable(manifest)?.filter(|at| at.bulk_root.is_some())),
+            }
+        }
         let Some(oldest) = manifests.first() else { return Ok((None, 0)) };
         let numbers: BTreeSet<u32> = manifests.iter().flat_map(|manifest| manifest.packs.iter().copied()).collect();
         let packs = Packs::new(
@@ -217,7 +220,7 @@ impl<'a> Backup<'a> {
         manifests
             .iter()
             .try_for_each(|manifest| manifest.write(&**disk, target, self.store.id(), self.log.data_keys()))?;
-        Ok((Some(Version(oldest.segment.0 - 1)), copied))
+        Ok(((!is_whole).then(|| Version(oldest.segment.0 - 1)), copied))
     }
 
     fn copy_log(

@@ -92,13 +92,20 @@ impl Epoch {
         Epoch::begin(log, None)
     }
 
-    /// Indexes the entries up to `target`, inclusive.
+    /// Indexes the entries up to `target`, inclusive. Stops with `MissingCheckpoint` before a bulk
+    /// transaction that belongs to a later epoch.
     pub fn read_to(&self, target: Version) -> Result<(), StoreError> {
         let mut cursor = self.cursor.lock();
         let mut index = self.index.write();
         while index.last() < target {
             let entry = self.log_reader.read(index.last(), &mut cursor)?;
             let Cursor { segment, offset } = *cursor;
+            if let Some(checkpoint) = entry.bulk_checkpoint().filter(|at| *at != index.start() || self.packs.is_none())
+            {
+                let path =
+                    self.log_reader.segment(segment).path().ancestors().nth(2).expect("it is in a store").to_owned();
+                return Err(StoreError::MissingCheckpoint { path, version: entry.header.version, checkpoint });
+            }
             index
                 .apply(&entry, segment, offset)
                 .map_err(|reason| StoreError::corrupt(self.log_reader.segment(segment).path(), offset, reason))?;

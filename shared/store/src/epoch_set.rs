@@ -87,6 +87,12 @@ impl EpochSet {
                         return Err(error);
                     }
                 }
+                Err(error @ StoreError::MissingCheckpoint { .. }) => {
+                    self.switch_to_newest()?;
+                    if Arc::ptr_eq(&epoch, &self.current()) {
+                        return Err(error);
+                    }
+                }
                 read => read?,
             }
             // Loop, because the current epoch may have changed and must also reach the head.
@@ -124,7 +130,14 @@ impl EpochSet {
 
     /// Switches to the newest checkpoint, and retries if that is pruned meanwhile.
     pub fn switch_to_newest(&self) -> Result<(), StoreError> {
-        retry_during_pruning(&self.log, || self.switch_to(Epoch::newest(&self.log)?))
+        loop {
+            let visible = self.log.visible();
+            match retry_during_pruning(&self.log, || self.switch_to(Epoch::newest(&self.log)?)) {
+                // A replica has a checkpoint before its log reaches that version.
+                Err(StoreError::MissingCheckpoint { checkpoint, .. }) if checkpoint > visible => (),
+                switched => return switched,
+            }
+        }
     }
 
     /// Makes `epoch` the current epoch if it starts later. Existing snapshots are not affected.
@@ -237,8 +250,13 @@ impl EpochSet {
                 (Epoch::from_log_start(&self.log)?, first)
             }
         };
-        epoch.read_to(end.unwrap_or(begins_now).min(begins_now))?;
-        Ok(epoch)
+        match (epoch.read_to(end.unwrap_or(begins_now).min(begins_now)), end) {
+            // Checkpoints are pruned before their log, which a cluster's node may keep for long.
+            (Err(StoreError::MissingCheckpoint { .. }), Some(oldest)) if epoch.packs.is_none() => {
+                Err(self.pruned_error(asked(), oldest))
+            }
+            (read, _) => read.map(|()| epoch),
+        }
     }
 
     /// Searches `epoch` and the earlier ones for the last commit at or before a time.

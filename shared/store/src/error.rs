@@ -79,6 +79,12 @@ pub enum StoreError {
     /// The text is not a valid compression setting.
     #[error("{reason}")]
     BadCompression { reason: String },
+    /// The checkpoint that holds the pages of a bulk transaction is missing or unreadable.
+    #[error(
+        "the pages of version {version} of {path} are in checkpoint {checkpoint}, which is missing or corrupt. Run \
+         maniac verify, and restore its files from a backup"
+    )]
+    MissingCheckpoint { path: PathBuf, version: Version, checkpoint: Version },
     /// The version has been pruned under the retention setting.
     #[error(
         "{asked} of {path} is no longer retained: the oldest retained version is {oldest} ({since}). maniac_retain('30 \
@@ -190,7 +196,7 @@ impl StoreError {
             | StoreError::BadTarget { .. }
             | StoreError::BadNode { .. } => Kind::Input,
             StoreError::Unconfirmed { .. } => Kind::Unavailable,
-            StoreError::BadBackup { .. } => Kind::Corrupt,
+            StoreError::BadBackup { .. } | StoreError::MissingCheckpoint { .. } => Kind::Corrupt,
             StoreError::Busy { .. } | StoreError::NoLeader { .. } => Kind::Busy,
             StoreError::Stale { .. } => Kind::Stale,
             StoreError::Unrecoverable { .. } => Kind::Corrupt,

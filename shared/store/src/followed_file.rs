@@ -3,11 +3,13 @@
 use std::io::ErrorKind::NotFound;
 use std::path::{Path, PathBuf};
 
+use maniac_chunk::{Compression, Method};
 use maniac_disk::os::path_from_bytes;
 use maniac_disk::{read_whole, replace_whole};
 use maniac_log::Log;
 
 use crate::error::StoreError;
+use crate::index::Index;
 
 const NAME: &str = "SOURCE";
 const MAX_PATH_BYTES: u64 = 1 << 16;
@@ -49,4 +51,11 @@ impl<'a> FollowedFile<'a> {
         };
         changed.and_then(|()| disk.sync_directory(self.log.path())).map_err(StoreError::io(&setting, "write"))
     }
+}
+
+/// Returns the compression of new packs. No application reads the store of a followed file, so its
+/// default is Zstandard. The first checkpoint records the default as the setting.
+pub(crate) fn effective_compression(log: &Log, index: &Index) -> Compression {
+    let is_followed = || log.disk().stat(&log.path().join(NAME)).is_ok();
+    index.compression().unwrap_or_else(|| Compression::new(if is_followed() { Method::Zstd } else { Method::None }))
 }

@@ -155,7 +155,16 @@ impl<'a> Fsck<'a> {
             };
             if let Some(epoch) = epoch {
                 let epoch = Arc::new(epoch);
-                epoch.read_to(version)?;
+                match epoch.read_to(version) {
+                    Err(error @ StoreError::MissingCheckpoint { checkpoint, .. }) => {
+                        // Before the first checkpoint, it has been pruned ahead of its log.
+                        let issue =
+                            FsckIssue { file: catalog::file_of(checkpoint), offset: None, reason: error.to_string() };
+                        issues.extend(before.replace(manifest).map(|_| issue));
+                        continue;
+                    }
+                    read => read?,
+                }
                 let heads = (0..).map(BranchId).zip(&manifest.branches).filter(|(_, branch)| !branch.dropped);
                 let heads = heads.map(|(id, branch)| (id, version, branch.head, &branch.root));
                 // Compare only the pinned versions that are in this epoch.
@@ -308,6 +317,10 @@ impl FileCheck<'_> {
         for branch in &manifest.branches {
             check(&branch.root, format!("branch \"{}\" at version {version}", branch.name));
         }
+        manifest
+            .bulk_root
+            .iter()
+            .for_each(|root| check(root, format!("the large transaction after version {version}")));
         for pin in &manifest.pins {
             let of = &manifest.branches[pin.branch.0 as usize].name;
             check(&pin.root, format!("branch \"{of}\" at version {}", pin.at));

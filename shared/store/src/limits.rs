@@ -12,15 +12,24 @@ pub struct Limits {
     pub age_ms: u64,
     /// A checkpoint ends the active segment if it has this size, so that it can be pruned later.
     pub segment_bytes: u64,
+    /// A transaction keeps this many bytes of pages in memory. It writes the others to packs of this
+    /// size, and then commits with a checkpoint.
+    pub transaction_bytes: u64,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { entries: 4096, bytes: 64 << 20, age_ms: 60_000, segment_bytes: 1 << 20 }
+        Limits { entries: 4096, bytes: 64 << 20, age_ms: 60_000, segment_bytes: 1 << 20, transaction_bytes: 64 << 20 }
     }
 }
 
 impl Limits {
     /// No checkpoint becomes due.
-    pub const NEVER: Limits = Limits { entries: u64::MAX, bytes: u64::MAX, age_ms: u64::MAX, segment_bytes: u64::MAX };
+    pub const NEVER: Limits = Limits {
+        entries: u64::MAX,
+        bytes: u64::MAX,
+        age_ms: u64::MAX,
+        segment_bytes: u64::MAX,
+        transaction_bytes: 64 << 20,
+    };
 }

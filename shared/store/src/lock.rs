@@ -1,6 +1,7 @@
 //! The store's byte-range locks in the `LOCK` file, in addition to those of the log.
 
 use std::path::Path;
+use std::time::Duration;
 
 use maniac_base::BranchId;
 use maniac_disk::Disk;
@@ -17,6 +18,11 @@ pub(crate) fn writer(branch: BranchId) -> LockName {
 /// their commits are visible.
 pub(crate) fn pending(branch: BranchId) -> LockName {
     LockName::Other((1 << 40) + u64::from(branch.0))
+}
+
+/// Returns the name of the lock that a bulk transaction holds on its pack numbers.
+pub(crate) fn bulk_writer(first_pack: u32) -> LockName {
+    LockName::Other((1 << 43) + u64::from(first_pack))
 }
 
 /// Held while checkpoints are written, pruned, re-encrypted, copied or checked.
@@ -65,7 +71,7 @@ impl TaskLock {
         loop {
             match TaskLock::take(&**log.disk(), log.path(), task)? {
                 Some(lock) => return Ok(lock),
-                None if should_continue() => log.disk().sleep(std::time::Duration::from_millis(5)),
+                None if should_continue() => log.disk().sleep(Duration::from_millis(5)),
                 None => return Err(StoreError::Interrupted { what: "the wait for another connection" }),
             }
         }
@@ -83,6 +89,30 @@ impl TaskLock {
 impl Drop for TaskLock {
     fn drop(&mut self) {
         self.file.unlock(LockName::Other(self.task as u64));
+    }
+}
+
+/// Holds the checkpoint lock until it is dropped.
+pub(crate) struct CheckpointLock(LockFile);
+
+impl CheckpointLock {
+    /// Returns `None` if the lock is still busy after `timeout`.
+    pub fn take(log: &Log, timeout: Duration) -> Result<Option<CheckpointLock>, StoreError> {
+        let (disk, file) = (log.disk(), LockFile::open(&**log.disk(), log.path())?);
+        let start_ns = disk.monotonic_ns();
+        while !file.try_lock(CHECKPOINT)? {
+            if Duration::from_nanos(disk.monotonic_ns() - start_ns) >= timeout {
+                return Ok(None);
+            }
+            disk.sleep(Duration::from_millis(10));
+        }
+        Ok(Some(CheckpointLock(file)))
+    }
+}
+
+impl Drop for CheckpointLock {
+    fn drop(&mut self) {
+        self.0.unlock(CHECKPOINT);
     }
 }
 

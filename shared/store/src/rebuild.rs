@@ -70,8 +70,9 @@ impl<'a> Rebuilder<'a> {
         let (mut sound, mut corrupt) = (FxHashSet::default(), Vec::new());
         let mut has_other = self.log.start()? == Version(0);
         for version in catalog::list(&**self.log.disk(), self.store.path())? {
-            let mut is_intact = false;
+            let (mut is_intact, mut has_bulk_tree) = (false, false);
             if let Some(manifest) = StoreError::readable(Manifest::read(self.log, version))? {
+                has_bulk_tree = manifest.bulk_root.is_some();
                 let packs = manifest.packs(self.log);
                 let opened = packs.numbers().try_for_each(|number| packs.pack(number).map(drop));
                 is_intact = StoreError::readable(opened.map_err(StoreError::from))?.is_some();
@@ -86,6 +87,8 @@ impl<'a> Rebuilder<'a> {
             }
             // Check shared chunks again, because the next checkpoint may use the corrupt one.
             sound.clear();
+            // The log cannot replace a bulk tree, nor any checkpoint that builds on it.
+            has_other &= !has_bulk_tree;
             if has_other {
                 corrupt.push(version);
             }

@@ -10,6 +10,7 @@ use crate::commit::appender::Appender;
 use crate::commit::request::control_entry;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
+use crate::followed_file::effective_compression;
 use crate::retention::Retention;
 use crate::size_limits::SizeLimits;
 use crate::store::Store;
@@ -61,7 +62,7 @@ impl<'a> Settings<'a> {
     /// `Log` if a file cannot be read.
     pub fn compression(&self) -> Result<Compression, StoreError> {
         self.epochs.refresh()?;
-        Ok(self.epochs.current().index.read().compression())
+        Ok(effective_compression(self.log, &self.epochs.current().index.read()))
     }
 
     /// Sets the compression. The next checkpoint rewrites the packs that use another method.

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{Kind, PageSource};
-use maniac_log::{LockFile, Log};
+use maniac_log::Log;
 use parking_lot::Mutex;
 
 use crate::checkpoint::checkpointer::{Checkpointer, Trigger};
+use crate::checkpoint::pack_numbers::next_pack;
 use crate::checkpoint::pruner::{Pruner, Pruning};
 use crate::checkpoint::usage::DiskUsage;
 use crate::commit::encode::Payload;
-use crate::commit::transaction::{MEMORY_LIMIT, Transaction};
+use crate::commit::transaction::{BACKGROUND_BYTES, Transaction};
 use crate::error::StoreError;
 use crate::free_space::FreeSpace;
-use crate::lock::CHECKPOINT;
+use crate::lock::CheckpointLock;
 use crate::manifests::manifest::Manifest;
 use crate::settings::Settings;
 use crate::store::Store;
@@ -26,7 +27,6 @@ const PAGE_OVERHEAD_BYTES: u64 = 64;
 const LARGE_BYTES: u64 = 1 << 20;
 /// How long a write waits for a running checkpoint, which may free the space that it needs.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The device and the bytes of each large write that is in progress in this process.
 static CLAIMS: Mutex<Vec<(u64, u64)>> = Mutex::new(Vec::new());
@@ -56,12 +56,13 @@ impl<'a> SpaceGuard<'a> {
         SpaceGuard { store, log: store.log() }
     }
 
-    /// Checks that `bytes` of new pages fit into a spill file, the log and a checkpoint.
+    /// Checks that `bytes` of new pages fit, even if they cannot be compressed. A small copy passes
+    /// through the log.
     ///
     /// # Errors
     /// As for [`SpaceGuard::admit`].
     pub fn check_copy(&self, bytes: u64) -> Result<(), StoreError> {
-        self.admit(2 * bytes + bytes.saturating_sub(MEMORY_LIMIT as u64)).map(drop)
+        self.admit(bytes + bytes.min(BACKGROUND_BYTES)).map(drop)
     }
 
     /// Admits the log entry of a transaction and the next checkpoint. If only its changeset does
@@ -71,7 +72,7 @@ impl<'a> SpaceGuard<'a> {
     /// As for [`SpaceGuard::admit`].
     pub fn admit_commit(&self, transaction: &Transaction, payload: &mut Payload) -> Result<SpaceClaim, StoreError> {
         let (pages, logged) =
-            (transaction.written().len(), self.store.epochs().borrow_current().index.read().page_images());
+            (transaction.buffered_pages(), self.store.epochs().borrow_current().index.read().page_images());
         let checkpointed = (logged + pages).min(transaction.page_count() as usize);
         let page_bytes = transaction.page_size() as u64 + PAGE_OVERHEAD_BYTES;
         let admit =
@@ -149,21 +150,14 @@ impl<'a> SpaceGuard<'a> {
 
     /// Returns true if the store's files have shrunk enough for a write of `bytes`.
     fn reclaim(&self, bytes: u64, timeout: Duration) -> Result<bool, StoreError> {
-        let (disk, lock) = (self.log.disk(), LockFile::open(&**self.log.disk(), self.log.path())?);
-        let deadline_ns = disk.monotonic_ns() + timeout.as_nanos() as u64;
-        while !lock.try_lock(CHECKPOINT)? {
-            if disk.monotonic_ns() >= deadline_ns {
-                return Ok(false);
-            }
-            disk.sleep(POLL_INTERVAL);
-        }
-        let reclaimed = self.reclaim_locked(bytes);
-        lock.unlock(CHECKPOINT);
-        reclaimed.or_else(|error| if error.kind() == Kind::Full { Ok(false) } else { Err(error) })
+        let Some(_lock) = CheckpointLock::take(self.log, timeout)? else { return Ok(false) };
+        self.reclaim_locked(bytes).or_else(|error| if error.kind() == Kind::Full { Ok(false) } else { Err(error) })
     }
 
     fn reclaim_locked(&self, bytes: u64) -> Result<bool, StoreError> {
         self.store.epochs().switch_if_outdated()?;
+        // This removes the packs of transactions whose processes were killed.
+        next_pack(self.log, 0)?;
         let usage = || DiskUsage::read(self.log, &Manifest::read_all(self.log)?);
         let (space, before) = (self.measure()?, usage()?);
         // History is not given up for a write that would not fit without it either.

@@ -8,6 +8,7 @@ use maniac_chunk::Compression;
 use crate::checkpoint::usage::DiskUsage;
 use crate::epoch::retry_during_pruning;
 use crate::error::StoreError;
+use crate::followed_file::effective_compression;
 use crate::key_rotation::KeyRotation;
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
@@ -118,7 +119,7 @@ impl Status {
             plain_bytes,
             retention: index.retention(),
             history,
-            compression: index.compression(),
+            compression: effective_compression(store.log(), &index),
             older_key_bytes,
             index_bytes: index.memory() as u64,
             page_images: index.page_images() as u64,

@@ -1,6 +1,7 @@
 //! The integration tests of this crate, linked into one binary.
 
 mod backup;
+mod bulk;
 mod checkpoints;
 mod commits;
 mod common;

@@ -36,7 +36,7 @@ fn a_long_log_gets_a_checkpoint() {
 #[test]
 fn a_store_with_few_commits_is_pruned_too() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open_with(&dir, Limits { entries: u64::MAX, bytes: u64::MAX, age_ms: 1, segment_bytes: u64::MAX });
+    let store = open_with(&dir, Limits { age_ms: 1, ..Limits::NEVER });
     commit(&store, MAIN, &[(1, 1)]).unwrap();
     // Otherwise a checkpoint right after the retention entry would still contain the first version.
     commit(&store, MAIN, &[(1, 4)]).unwrap();

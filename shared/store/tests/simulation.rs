@@ -62,7 +62,9 @@ impl Ledger {
 
 fn open(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<Arc<Store>, StoreError> {
     // Small segments allow the log to be pruned.
-    let limits = Limits { segment_bytes: 2_000, ..Limits::default() };
+    // Every other process writes all but the first page of a transaction to packs.
+    let transaction_bytes = if process % 2 == 1 { 1 } else { u64::MAX };
+    let limits = Limits { segment_bytes: 2_000, transaction_bytes, ..Limits::default() };
     let options = OpenOptions { create: true, limits, ..OpenOptions::default() };
     let open =
         |key: Option<&GivenKey>| Store::open_on_with(Sim::process(world, process), Path::new(PATH), options, key);
@@ -232,7 +234,7 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
             let (of, pages, _) = &ledger.transactions[&id];
             let (before, length) = ledger.lengths[&id];
             let new = || (before + 1..=length).map(PageNo);
-            let stored: BTreeSet<PageNo> = pages.iter().copied().chain(new()).collect();
+            let stored: BTreeSet<PageNo> = pages.iter().copied().chain(new()).filter(|_| !entry.fast_forward).collect();
             assert_eq!((*of, &Vec::from_iter(stored)), (entry.branch, &entry.pages), "version {}", entry.version);
             visible.retain(|page, _| page.0 <= length);
             // The image of 0 is zeroes.

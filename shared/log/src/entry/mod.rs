@@ -249,6 +249,12 @@ impl<'a> EntryRef<'a> {
         self.part(Part::Changeset)
     }
 
+    /// Returns [`TransactionNote::checkpoint`], if the entry is an intact bulk transaction.
+    pub fn bulk_checkpoint(&self) -> Option<maniac_base::Version> {
+        let is_candidate = self.header.fast_forward && self.header.frames == 0 && self.check_body().is_ok();
+        is_candidate.then(|| TransactionNote::decode(&self.note().ok()?)?.checkpoint).flatten()
+    }
+
     /// Returns the note, whose meaning depends on the entry's kind.
     ///
     /// # Errors

@@ -8,8 +8,11 @@ pub struct TransactionNote {
     /// The source branch (u32) and its version (u64), if the transaction is a merge.
     pub merged: Option<(BranchId, Version)>,
     /// True if the transaction is the net effect of commits to a followed file that were not read
-    /// one by one. It is stored as the byte 1, and excludes the other fields.
+    /// one by one. It is stored as the byte 1, and excludes `merged` and `identity`.
     pub is_resync: bool,
+    /// The version (u64) of the checkpoint that holds the pages of a bulk transaction. It excludes
+    /// `identity`.
+    pub checkpoint: Option<Version>,
     /// In a cluster, a random id by which the proposer recognises its transaction.
     pub identity: Option<u128>,
 }
@@ -26,6 +29,7 @@ impl TransactionNote {
             out.extend(version.0.to_le_bytes());
         }
         out.extend(self.is_resync.then_some(1));
+        out.extend(self.checkpoint.into_iter().flat_map(|version| version.0.to_le_bytes()));
         out.extend(self.identity.into_iter().flat_map(u128::to_le_bytes));
         out
     }
@@ -35,6 +39,11 @@ impl TransactionNote {
         let (merged, identity) = match note.len() {
             0 | 12 => (note, None),
             1 if note == [1] => return Some(TransactionNote { is_resync: true, ..TransactionNote::default() }),
+            8 | 9 | 20 => {
+                let (rest, version) = note.split_last_chunk()?;
+                let checkpoint = Some(Version(u64::from_le_bytes(*version)));
+                return Some(TransactionNote { checkpoint, ..TransactionNote::decode(rest)? });
+            }
             16 | 28 => {
                 note.split_last_chunk().map(|(merged, identity)| (merged, Some(u128::from_le_bytes(*identity))))?
             }
@@ -43,7 +52,7 @@ impl TransactionNote {
         let merged = merged.split_first_chunk::<4>().and_then(|(branch, version)| {
             Some((BranchId(u32::from_le_bytes(*branch)), Version(u64::from_le_bytes(version.try_into().ok()?))))
         });
-        Some(TransactionNote { merged, is_resync: false, identity })
+        Some(TransactionNote { merged, identity, ..TransactionNote::default() })
     }
 }
 

@@ -10,10 +10,18 @@ use crate::format::{StoredCheckpoint, StoredPiece};
 /// The objects that a restore downloads.
 pub struct RestorePlan<'a> {
     pub checkpoint: Option<&'a StoredCheckpoint>,
+    /// Later checkpoints, which bulk transactions in the log need.
+    pub later: &'a [StoredCheckpoint],
     pub pieces: Vec<StoredPiece>,
     pub with_tail: bool,
     /// The segment that the log ends in.
     pub last: Version,
+}
+
+impl RestorePlan<'_> {
+    pub fn checkpoints(&self) -> impl Iterator<Item = &StoredCheckpoint> {
+        self.checkpoint.into_iter().chain(self.later)
+    }
 }
 
 pub fn plan_restore<'a>(
@@ -60,7 +68,7 @@ pub fn plan_restore<'a>(
     let with_tail = tail.is_some_and(|tail| tail.segment >= from && (pieces.is_empty() || reached < limit));
     let last = if with_tail { tail } else { pieces.last().map(|stored| stored.piece) };
     let last = last.ok_or_else(|| out_of_range(asked))?.segment;
-    Ok(RestorePlan { checkpoint, pieces, with_tail, last })
+    Ok(RestorePlan { checkpoint, later: &[], pieces, with_tail, last })
 }
 
 /// Returns the version up to which the log must be read to find the version at a time.

@@ -226,6 +226,17 @@ impl Follower {
         if checkpoint.is_some_and(|checkpoint| checkpoint.packs.iter().any(is_other)) {
             return Ok(false);
         }
+        // Checkpoints come before the log, because a bulk transaction cannot be read without its own.
+        let anywhere = LogPosition { version: Version(u64::MAX), segment: Version(u64::MAX), offset: 0 };
+        let newest =
+            store.replication_source().newest_checkpoint(anywhere)?.map_or(Version(0), |newest| newest.version);
+        let has_new_checkpoint = checkpoint.is_some_and(|at| at.version > newest.min(store.head()));
+        for checkpoint in state.index.checkpoints.iter().filter(|at| at.version > newest) {
+            if checkpoint.packs.iter().any(is_other) {
+                return Ok(false);
+            }
+            self.download_checkpoint(checkpoint, should_continue)?;
+        }
         if !self.append_log(store, &state, should_continue)? {
             // The missing log has expired. Skip to the newest checkpoint, or wait for one.
             let skipped =
@@ -234,11 +245,7 @@ impl Follower {
                 return Ok(true);
             }
         }
-        let anywhere = LogPosition { version: Version(u64::MAX), segment: Version(u64::MAX), offset: 0 };
-        let newest =
-            store.replication_source().newest_checkpoint(anywhere)?.map_or(Version(0), |newest| newest.version);
-        if let Some(checkpoint) = checkpoint.filter(|at| at.version > newest && at.version <= store.head()) {
-            self.download_checkpoint(checkpoint, should_continue)?;
+        if has_new_checkpoint {
             store.pruner().keep_newest(CHECKPOINTS)?;
         }
         self.state = Some(state);

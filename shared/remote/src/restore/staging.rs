@@ -115,17 +115,31 @@ pub fn restore_from(
     // If a checkpoint is lost, retry with an older one. If a log piece is lost, retry with the
     // version before it, so that the error can name a version that is known to be restorable.
     let (mut earlier, mut loss) = (None, None);
+    let (mut intact, mut later) = (state.index.checkpoints.clone(), Vec::new());
     let version = loop {
-        let error = match assemble(bucket, &state, &staging, earlier.as_ref().or(at), fetch, follows, progress) {
+        let attempt = Attempt { later: &later, fetch, follows, needs_key: loss.is_some() && earlier.is_none() };
+        let error = match assemble(bucket, &state, &staging, earlier.as_ref().or(at), attempt, progress) {
             Ok((_, Some(needed))) if go_back_to(needed, bucket, &mut state, earlier.as_ref().or(at)) => continue,
             Ok((version, _)) => break version,
+            Err(RemoteError::Store(error @ StoreError::MissingCheckpoint { checkpoint, .. })) => {
+                let has = |list: &[StoredCheckpoint]| list.iter().any(|at| at.version == checkpoint);
+                if has(&intact) && !has(&later) && !has(&state.index.checkpoints) {
+                    // `go_back_to` has hidden it.
+                    later = intact[state.index.checkpoints.len()..].to_vec();
+                    later.retain(|at| at.version <= checkpoint);
+                } else {
+                    earlier = Some(VersionRef::Version(checkpoint));
+                    loss.get_or_insert(error.into());
+                }
+                continue;
+            }
             Err(error) => error,
         };
-        let checkpoints = state.index.checkpoints.len();
+        let checkpoints = intact.len();
         let is_intact = |at: &StoredCheckpoint| {
             !at.packs.iter().map(StoredPack::name).chain([at.name()]).any(|name| error.is_loss_of(&name))
         };
-        state.index.checkpoints.retain(is_intact);
+        [&mut state.index.checkpoints, &mut intact, &mut later].into_iter().for_each(|list| list.retain(is_intact));
         let before = state
             .pieces()
             .take_while(|stored| !error.is_loss_of(&stored.name()))
@@ -135,7 +149,7 @@ pub fn restore_from(
             before.filter(|_| state.pieces().any(|stored| error.is_loss_of(&stored.name()))).map(VersionRef::Version);
         if before.is_some() && before != earlier {
             earlier = before;
-        } else if state.index.checkpoints.len() == checkpoints {
+        } else if intact.len() == checkpoints {
             return Err(if matches!(error, RemoteError::OutOfRange { .. }) { loss.unwrap_or(error) } else { error });
         }
         tracing::warn!(%error, "an object is lost; trying to restore without it");
@@ -223,18 +237,27 @@ fn read_or_salvage(
     }
 }
 
+/// The choices for one attempt to assemble a store.
+#[derive(Clone, Copy)]
+struct Attempt<'a> {
+    later: &'a [StoredCheckpoint],
+    fetch: FetchMode,
+    follows: bool,
+    /// A checkpoint is lost. Only opening the store shows whether the log can replace it.
+    needs_key: bool,
+}
+
 /// Builds a store in the staging directory, reusing intact files. See `finish` for the result.
 fn assemble(
     bucket: &Arc<Bucket>,
     state: &BucketState,
     staging: &Path,
     at: Option<&VersionRef>,
-    fetch: FetchMode,
-    follows: bool,
+    attempt: Attempt<'_>,
     progress: Progress<'_>,
 ) -> Result<(Version, Option<Version>), RemoteError> {
-    let disk = bucket.disk();
-    let plan = plan_restore(bucket.url(), state, at)?;
+    let (disk, Attempt { later, fetch, follows, .. }) = (bucket.disk(), attempt);
+    let plan = RestorePlan { later, ..plan_restore(bucket.url(), state, at)? };
     for dir in ["log", "chunks", "catalog"].map(|name| staging.join(name)) {
         files::create_directories(disk, &dir)?;
     }
@@ -244,9 +267,11 @@ fn assemble(
         objects.push(ObjectFile::piece(stored, segment_path(staging, stored.piece.segment)));
     }
     objects.extend(
-        plan.checkpoint.map(|checkpoint| ObjectFile::manifest(checkpoint, manifest_path(staging, checkpoint.version))),
+        plan.checkpoints()
+            .map(|checkpoint| ObjectFile::manifest(checkpoint, manifest_path(staging, checkpoint.version))),
     );
-    let packs = prepare_packs(disk, staging, plan.checkpoint.map_or(&[], |checkpoint| &checkpoint.packs))?;
+    let packs: BTreeMap<_, _> = plan.checkpoints().flat_map(|at| &at.packs).map(|pack| (pack.number, *pack)).collect();
+    let packs = prepare_packs(disk, staging, &Vec::from_iter(packs.into_values()))?;
     let fetches_all = fetch == FetchMode::Now;
     download(bucket, &objects, &packs, fetches_all, progress)?;
     if fetches_all {
@@ -269,9 +294,9 @@ fn assemble(
     match at {
         Some(VersionRef::Time(ms)) => match version_at(bucket.shared_disk(), staging, state, &plan, *ms)? {
             Version(0) => Ok((Version(0), None)),
-            version => assemble(bucket, state, staging, Some(&VersionRef::Version(version)), fetch, follows, progress),
+            version => assemble(bucket, state, staging, Some(&VersionRef::Version(version)), attempt, progress),
         },
-        _ => finish(bucket, staging, &plan, at, follows),
+        _ => finish(bucket, staging, &plan, at, attempt),
     }
 }
 
@@ -360,7 +385,7 @@ fn finish(
     staging: &Path,
     plan: &RestorePlan<'_>,
     at: Option<&VersionRef>,
-    follows: bool,
+    Attempt { follows, needs_key, .. }: Attempt<'_>,
 ) -> Result<(Version, Option<Version>), RemoteError> {
     let disk = bucket.disk();
     let key = ambient_key(staging)?;
@@ -383,7 +408,9 @@ fn finish(
             let start = store.replication_source().log_start()?;
             Ok((version, store.replication_source().oldest_unpinned_reference().filter(|_| start > Version(0))))
         }
-        Err(StoreError::Log(LogError::KeyMissing { .. } | LogError::WrongKey { .. })) => Ok((version, None)),
+        Err(StoreError::Log(LogError::KeyMissing { .. } | LogError::WrongKey { .. })) if !needs_key => {
+            Ok((version, None))
+        }
         Err(error) => Err(error.into()),
     }
 }

@@ -7,7 +7,8 @@
 //!
 //! The newest checkpoint and the log after it always suffice for a restore. So an entry that refers
 //! to an older version, such as a branch from yesterday's state, is published only together with a
-//! checkpoint that includes that version.
+//! checkpoint that includes that version. Likewise, a bulk transaction is published only together with
+//! the checkpoint that holds its pages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -300,7 +301,7 @@ impl Uploader {
                 LogPosition { version, segment, offset },
                 state.root.end.version,
             )?;
-            if lacks && !state.lacks_base() {
+            if lacks && !state.lacks_base() && !checkpoint.has_bulk_tree {
                 if !needs_more {
                     // The next upload sends this newer checkpoint.
                     store.checkpointer().run()?;
@@ -428,13 +429,18 @@ impl Uploader {
         let change = if is_other || restarts_log { LogChange::Rewritten } else { LogChange::Appended };
         let Some(plan) = UploadPlan::new(state, pieces, change) else { return Ok(sent) };
         self.execute(store, state, &plan, should_continue)?;
-        if sent != LogVisibility::Published {
-            return Ok(sent);
-        }
-        if let Some((checkpoint, before)) = state.index.checkpoints.last().zip(before)
-            && store.refs().log_references_older(checkpoint.version, before, plan.end.version)?
+        let start = LogPosition { version: Version(0), segment: Version(1), offset: 0 };
+        let before = before.filter(|before| !restarts_log && before.version > Version(0));
+        let unchecked = match state.index.checkpoints.last() {
+            Some(checkpoint) => before.map(|before| (checkpoint.version, before)),
+            None => (!state.lacks_base()).then(|| (Version(0), before.unwrap_or(start))),
+        };
+        if let Some((checkpoint, before)) = unchecked
+            && store.refs().log_references_older(checkpoint, before, plan.end.version)?
         {
             return Ok(LogVisibility::AwaitingCheckpoint);
+        } else if sent != LogVisibility::Published {
+            return Ok(sent);
         }
         // Without an index, salvage could mistake the old leader's orphans for the bridge.
         if is_other || state.root.pieces.len() > MAX_ROOT_PIECES {
@@ -628,7 +634,7 @@ fn due(store: &Store, state: &BucketState, is_needed: bool) -> Result<Option<Che
         CheckpointChoice::NotDue => Ok(None),
         CheckpointChoice::Newest => Ok(store
             .replication_source()
-            .newest_checkpoint(state.root.end)?
-            .filter(|files| Some(files.version) > newest && fits(files))),
+            .next_checkpoint(newest.unwrap_or_default(), state.root.end)?
+            .filter(|files| Some(files.version) > newest && (files.has_bulk_tree || fits(files)))),
     }
 }

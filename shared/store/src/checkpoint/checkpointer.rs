@@ -8,26 +8,26 @@
 //! the files that an interrupted one has left.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, Kind, PageNo, PageSource, Version};
-use maniac_chunk::{PackAddress, Packs, Root, Writer, pack_path};
-use maniac_log::{LockFile, Log};
+use maniac_chunk::{BulkPages, Packs, Root, Writer, pack_path};
+use maniac_log::Log;
 
 use crate::checkpoint::compaction::compact;
 use crate::checkpoint::dictionary::with_dictionary;
+use crate::checkpoint::pack_numbers::{create_directories, next_pack};
 use crate::checkpoint::pruner::{Pruner, Pruning};
 use crate::checkpoint::usage::DiskUsage;
 use crate::compression_scheduler::{Request, compress};
 use crate::epoch::{Epoch, pack_directory};
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
+use crate::followed_file::effective_compression;
 use crate::free_space::maintenance_budget;
 use crate::index::{BranchState, Index};
-use crate::lock::{CHECKPOINT, reload_keys, with_checkpoint_lock};
-use crate::manifests::catalog;
+use crate::lock::{CheckpointLock, reload_keys, with_checkpoint_lock};
 use crate::manifests::manifest::{BranchRecord, Manifest, Pin};
 use crate::manifests::repair::restore_catalog;
 use crate::retention::{DAY_MS, Retention, STEPS};
@@ -66,6 +66,38 @@ pub struct Checkpoint {
     pub version: Version,
     /// Bytes that it has written.
     pub bytes: u64,
+}
+
+/// The pages of a bulk transaction, which a checkpoint stores as one more tree.
+pub(crate) struct BulkTree<'a> {
+    /// The branch whose head the transaction changes.
+    pub branch: BranchId,
+    pub pages: &'a BulkPages,
+    /// The database after the transaction, and its changed pages that `pages` lacks.
+    pub transaction: &'a dyn PageSource,
+    pub buffered: &'a [PageNo],
+}
+
+impl BulkTree<'_> {
+    /// Moves the transaction's packs into the directory of `packs`, and returns the union.
+    fn move_into(&self, log: &Log, packs: &Packs) -> Result<Packs, StoreError> {
+        let (own, dir) = (self.pages.packs(), packs.directory());
+        for number in own.sorted_numbers() {
+            let path = pack_path(dir, number);
+            log.disk()
+                .rename(&pack_path(own.directory(), number), &path)
+                .map_err(StoreError::io(&path, "rename a pack to"))?;
+        }
+        log.disk().sync_directory(dir).map_err(StoreError::io(dir, "fsync"))?;
+        Ok(packs.and(own))
+    }
+
+    fn write(&self, base: &Root, writer: &mut Writer) -> Result<Root, StoreError> {
+        let root = self.pages.write_tree(base, self.transaction.page_count(), writer)?;
+        let failed =
+            |error| StoreError::io(self.pages.packs().directory(), "read a page for")(std::io::Error::other(error));
+        writer.update(&root, root.pages, self.buffered, &mut |no| self.transaction.page(no).map_err(failed))
+    }
 }
 
 /// Writes checkpoints, on request or automatically.
@@ -193,6 +225,7 @@ impl<'a> Checkpointer<'a> {
         let index = now.index.read();
         let (entries, bytes) = index.length();
         let due = entries >= self.store.limits().entries
+            || index.has_bulk_commit()
             || index.fast_forward_count() >= MAX_FAST_FORWARDS
             || bytes >= self.store.limits().bytes.min(self.size_step(&index))
             || self.store.checkpoint_scheduler().is_short_of_space(bytes, || self.free_bytes())
@@ -261,17 +294,13 @@ impl<'a> Checkpointer<'a> {
         if !self.store.is_writable() {
             return Err(maniac_log::LogError::ReadOnly { path: self.log.path().to_owned() }.into());
         }
-        let lock = LockFile::open(&**self.log.disk(), self.log.path())?;
-        if !lock.try_lock(CHECKPOINT)? {
-            return Ok(None);
-        }
+        let Some(_lock) = CheckpointLock::take(self.log, Duration::ZERO)? else { return Ok(None) };
         let made = match self.run_locked(trigger) {
             // Pruning may free the space that the next attempt needs.
             Err(error) if error.kind() == Kind::Full => self.pruner().prune(Pruning::Thorough).and(Err(error)),
             made => made.and_then(|made| self.pruner().prune(Pruning::Automatic).map(|_| made)),
         };
         let scheduled = if trigger == Trigger::Automatic { self.schedule_compression() } else { Ok(()) };
-        lock.unlock(CHECKPOINT);
         made.and_then(|made| scheduled.map(|()| Some(made)))
     }
 
@@ -289,6 +318,16 @@ impl<'a> Checkpointer<'a> {
 
     /// Writes a checkpoint. The caller must hold the checkpoint lock.
     pub(crate) fn run_locked(&self, trigger: Trigger) -> Result<Option<Checkpoint>, StoreError> {
+        self.write(trigger, None)
+    }
+
+    /// Like [`Checkpointer::run_locked`], but adds a bulk tree. A commit waits for this checkpoint,
+    /// so it leaves compaction to the next one.
+    pub(crate) fn run_with(&self, bulk: &BulkTree<'_>) -> Result<Option<Checkpoint>, StoreError> {
+        self.write(Trigger::Request, Some(bulk))
+    }
+
+    fn write(&self, trigger: Trigger, bulk: Option<&BulkTree<'_>>) -> Result<Option<Checkpoint>, StoreError> {
         reload_keys(self.log)?;
         restore_catalog(self.log)?;
         // Another process may have written a checkpoint meanwhile.
@@ -309,11 +348,15 @@ impl<'a> Checkpointer<'a> {
             let segment = epoch.log_reader.segment(cursor.segment);
             ((segment.first, cursor.offset), segment.created_ms)
         };
-        let (page_size, has_unknown, segment_bytes) = {
+        let (page_size, is_possible, segment_bytes) = {
             let index = epoch.index.read();
-            (index.page_size(), index.has_unknown(), self.segment_bytes(&index, trigger, created_ms))
+            let page_size = bulk.map_or(index.page_size(), |bulk| bulk.transaction.page_size() as u32);
+            let is_possible = page_size > 0 && [0, page_size].contains(&index.page_size()) && !index.has_unknown();
+            // A copy that starts with the first segment needs no checkpoint, so that segment must
+            // not get a bulk transaction.
+            (page_size, is_possible, if bulk.is_some() { 0 } else { self.segment_bytes(&index, trigger, created_ms) })
         };
-        if page_size == 0 || has_unknown || self.is_inside_group(&epoch, version)? {
+        if !is_possible || self.is_inside_group(&epoch, version)? {
             return Ok(None);
         }
         self.log.durable_to(version, self.log.truncations())?;
@@ -321,24 +364,22 @@ impl<'a> Checkpointer<'a> {
         let end = self.log.end_segment(segment_bytes)?;
         let (segment, offset) = if end.version == version { (end.segment, end.position) } else { position };
         let disk = self.log.disk();
-        for dir in [pack_directory(self.log), catalog::directory(self.log.path())] {
-            match disk.create_directory(&dir) {
-                Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => (),
-                made => made.map_err(StoreError::io(&dir, "create the directory"))?,
-            }
-        }
-        disk.sync_directory(self.log.path()).map_err(StoreError::io(self.log.path(), "fsync"))?;
-        let number = self.next_pack()?.max(epoch.index.read().last_pack().saturating_add(1));
-        check_pack_number(number, &pack_directory(self.log))?;
-        let unreferenced = UnreferencedPacks { log: self.log, first: number };
+        create_directories(self.log)?;
+        let number = next_pack(self.log, epoch.index.read().last_pack())?;
+        let moved = bulk.into_iter().flat_map(|bulk| bulk.pages.packs().numbers());
+        let mut unreferenced =
+            UnreferencedPacks { log: self.log, numbers: moved.chain(number..number + MAX_NEW_PACKS).collect() };
         let none = Packs::new(disk.clone(), pack_directory(self.log), self.store.id().0, page_size, [])
             .with_keys(self.log.shared_keys());
         let packs = epoch.packs.as_ref().unwrap_or(&none);
+        let with_bulk = bulk.map(|bulk| bulk.move_into(self.log, packs)).transpose()?;
+        let packs = with_bulk.as_ref().unwrap_or(packs);
         let (packs, dictionary, number) = with_dictionary(self.store, &epoch, version, packs, number)?;
-        let compression = epoch.index.read().compression();
+        let compression = effective_compression(self.log, &epoch.index.read());
         let mut writer = Writer::begin(&packs, number, compression, dictionary)?;
         let roots = self.write_branches(&epoch, version, &mut writer)?;
         let pins = self.write_pins(&epoch, version, &roots, &mut writer)?;
+        let bulk_root = bulk.map(|bulk| bulk.write(&roots[bulk.branch.0 as usize].1, &mut writer)).transpose()?;
         let bytes = if writer.is_empty() { 0 } else { writer.finish()? };
         let packs = packs.with(packs.numbers().chain((bytes > 0).then_some(number)).collect::<Vec<u32>>());
         let mut manifest = {
@@ -353,9 +394,10 @@ impl<'a> Checkpointer<'a> {
                 time_ms: index.last_time_ms(),
                 segment,
                 offset,
-                page_size: index.page_size(),
+                page_size,
                 branches: branches.collect(),
                 pins,
+                bulk_root,
                 tags: index.tags().cloned().collect(),
                 retention: index.retention(),
                 size_limits: index.size_limits(),
@@ -365,16 +407,13 @@ impl<'a> Checkpointer<'a> {
                 last_pack: number,
             }
         };
-        let copied = compact(
-            &mut manifest,
-            &packs,
-            number + 1,
-            dictionary,
-            trigger == Trigger::GarbageCollection,
-            self.budget()?,
-        )?;
+        let is_full = trigger == Trigger::GarbageCollection;
+        let copied = match bulk {
+            Some(_) => 0,
+            None => compact(&mut manifest, &packs, number + 1, dictionary, is_full, self.budget()?)?,
+        };
         // Keep the packs from here on: the manifest may exist even if writing it fails.
-        std::mem::forget(unreferenced);
+        unreferenced.numbers.clear();
         manifest.write(&**disk, self.log.path(), self.store.id(), self.log.data_keys())?;
         self.epochs.switch_to(Epoch::from_checkpoint(self.log, &manifest)?)?;
         tracing::info!(store = %self.log.path().display(), %version, bytes, compacted_bytes = copied, "checkpoint finished");
@@ -386,7 +425,7 @@ impl<'a> Checkpointer<'a> {
         &self,
         epoch: &Arc<Epoch>,
         version: Version,
-        writer: &mut Writer<'_>,
+        writer: &mut Writer,
     ) -> Result<Vec<(Version, Root)>, StoreError> {
         let mut roots: Vec<(Version, Root)> = Vec::new();
         let branches = epoch.index.read().next_branch();
@@ -429,7 +468,7 @@ impl<'a> Checkpointer<'a> {
         epoch: &Arc<Epoch>,
         version: Version,
         roots: &[(Version, Root)],
-        writer: &mut Writer<'_>,
+        writer: &mut Writer,
     ) -> Result<Vec<Pin>, StoreError> {
         let (wanted, known): (BTreeSet<(BranchId, Version)>, _) = {
             let index = epoch.index.read();
@@ -466,36 +505,18 @@ impl<'a> Checkpointer<'a> {
         let Some(meta) = index.entry(version) else { return Ok(false) };
         Ok(epoch.log_reader.segment(meta.segment).entry(meta.offset)?.header.more)
     }
-
-    /// Removes unfinished files, and returns the next unused pack number.
-    fn next_pack(&self) -> Result<u32, StoreError> {
-        let (disk, dir) = (self.log.disk(), pack_directory(self.log));
-        let mut last = 0;
-        for dir in [&dir, &catalog::directory(self.log.path())] {
-            for name in disk.list(dir).map_err(StoreError::io(dir, "list"))? {
-                let name = name.to_string_lossy();
-                if name.ends_with(".new") {
-                    let path = dir.join(&*name);
-                    disk.remove(&path).map_err(StoreError::io(&path, "remove"))?;
-                }
-                let number = name.strip_suffix(".pack").and_then(|stem| u32::from_str_radix(stem, 16).ok());
-                last = last.max(number.unwrap_or(0));
-            }
-        }
-        Ok(last + 1)
-    }
 }
 
 /// Removes the new packs of a failed checkpoint, so that retries do not accumulate them.
 struct UnreferencedPacks<'s> {
     log: &'s Log,
-    first: u32,
+    numbers: Vec<u32>,
 }
 
 impl Drop for UnreferencedPacks<'_> {
     fn drop(&mut self) {
         let (disk, dir) = (self.log.disk(), pack_directory(self.log));
-        for number in self.first..self.first + MAX_NEW_PACKS {
+        for number in self.numbers.drain(..) {
             // The next successful checkpoint prunes any that remain.
             if let Err(error) = disk.remove(&pack_path(&dir, number))
                 && error.kind() != std::io::ErrorKind::NotFound
@@ -506,20 +527,12 @@ impl Drop for UnreferencedPacks<'_> {
     }
 }
 
-/// Checks that enough pack numbers remain for a checkpoint that starts at `first`.
-pub(crate) fn check_pack_number(first: u32, directory: &Path) -> Result<(), StoreError> {
-    if first > PackAddress::MAX_PACK - MAX_NEW_PACKS {
-        return Err(StoreError::corrupt(directory, 0, "no numbers are left for packs"));
-    }
-    Ok(())
-}
-
 /// Writes a snapshot as an update of the tree `old`, from which only the `changed` pages differ.
 pub(crate) fn write_pages(
     snapshot: &Snapshot,
     old: &Root,
     changed: &[PageNo],
-    writer: &mut Writer<'_>,
+    writer: &mut Writer,
 ) -> Result<Root, StoreError> {
     let mut read = |no: PageNo| snapshot.page(no).map_err(|error| snapshot.read_error(&error).into());
     writer.update::<StoreError>(old, snapshot.page_count(), changed, &mut read)

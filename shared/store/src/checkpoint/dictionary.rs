@@ -7,10 +7,11 @@ use maniac_chunk::{Dictionary, Method, Packs, Writer};
 
 use crate::epoch::Epoch;
 use crate::error::StoreError;
+use crate::followed_file::effective_compression;
 use crate::snapshot::Snapshot;
 use crate::store::Store;
 
-const MAX_SAMPLE_BYTES: usize = 8 << 20;
+pub(crate) const MAX_SAMPLE_BYTES: usize = 8 << 20;
 /// The dictionary is retrained when the database has grown by this factor.
 const RETRAIN_GROWTH: u32 = 8;
 
@@ -24,14 +25,14 @@ pub(crate) fn with_dictionary(
     number: u32,
 ) -> Result<(Packs, u32, u32), StoreError> {
     let same = |packs: &Packs| packs.with(packs.numbers().collect::<Vec<u32>>());
-    if epoch.index.read().compression().method != Method::Zstd {
+    if effective_compression(store.log(), &epoch.index.read()).method != Method::Zstd {
         return Ok((same(packs), 0, number));
     }
     let branches: Vec<BranchId> = epoch.index.read().branches().map(|(id, _)| id).collect();
     let mut largest: Option<Snapshot> = None;
     for id in branches {
         let snapshot = Snapshot::from_epoch(store, epoch, id, version)?;
-        if largest.as_ref().is_none_or(|largest| largest.page_count() < snapshot.page_count()) {
+        if largest.as_ref().map_or(0, Snapshot::page_count) < snapshot.page_count() {
             largest = Some(snapshot);
         }
     }

@@ -14,6 +14,7 @@ use crate::checkpoint::compaction::{PackUsage, packs_to_rewrite};
 use crate::checkpoint::pruner::{ObsoleteFile, Pruner, Pruning};
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
+use crate::followed_file::effective_compression;
 use crate::lock::with_checkpoint_lock;
 use crate::manifests::manifest::Manifest;
 use crate::replication::upload_state::UploadState;
@@ -136,10 +137,11 @@ impl<'a> GarbageCollector<'a> {
             page_size: index.page_size(),
             branches: Vec::new(),
             pins: Vec::new(),
+            bulk_root: None,
             tags: Vec::new(),
             retention: index.retention(),
             size_limits: index.size_limits(),
-            compression: index.compression(),
+            compression: effective_compression(self.log, &index),
             packs: packs.filter(|pack| !sparse.contains(pack)).collect(),
             live_bytes: 0,
             last_pack: 0,

@@ -4,6 +4,7 @@ pub mod checkpointer;
 pub mod compaction;
 pub mod dictionary;
 pub mod gc;
+pub mod pack_numbers;
 pub mod pruner;
 pub mod rebase;
 pub mod references;

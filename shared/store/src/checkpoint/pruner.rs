@@ -384,6 +384,7 @@ impl<'a> Pruner<'a> {
     /// Selects the checkpoints to keep after the base:
     ///
     /// - the newest, and those after the time `recent_ms`;
+    /// - those with a bulk tree, whose pages are not in the log;
     /// - one per 64 MiB of log files, which bounds the log that opening an old version must read;
     /// - the last of each step of the retention or the size limit, which will later become the base.
     fn intermediate_checkpoints(
@@ -407,7 +408,7 @@ impl<'a> Pruner<'a> {
                 || gap.iter().map(|(_, bytes)| bytes).sum::<u64>() >= max_gap_bytes.max(1);
             let ends_step =
                 n + 1 >= expired && checkpoints.get(n + 1).is_none_or(|next| step(next) != step(checkpoint));
-            if ends_step || is_far || checkpoint.time_ms > recent_ms {
+            if ends_step || is_far || checkpoint.bulk_root.is_some() || checkpoint.time_ms > recent_ms {
                 intermediate.insert(checkpoint.version);
                 rest = after;
             }

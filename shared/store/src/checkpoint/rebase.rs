@@ -16,9 +16,10 @@ use maniac_chunk::{Root, Writer};
 use maniac_disk::Disk;
 use maniac_log::Log;
 
-use crate::checkpoint::checkpointer::{check_pack_number, write_pages};
+use crate::checkpoint::checkpointer::write_pages;
 use crate::checkpoint::compaction::compact;
 use crate::checkpoint::dictionary::with_dictionary;
+use crate::checkpoint::pack_numbers::check_pack_number;
 use crate::epoch::Epoch;
 use crate::error::StoreError;
 use crate::manifests::manifest::{BranchRecord, Manifest};
@@ -115,6 +116,9 @@ impl<'a> Rebaser<'a> {
                 None => beside(&ours.branches, ours.branches[n].parent.unwrap_or(BranchId::MAIN), &snapshot)?,
             };
             ours.branches[n].root = put(&snapshot, &old, &changed)?;
+        }
+        if ours.bulk_root.is_some() {
+            return Err(StoreError::Cluster { reason: "a checkpoint with a bulk tree cannot be rebased".into() });
         }
         for pin in &mut ours.pins {
             pin.root = match theirs.pins.iter().find(|was| (was.branch, was.at) == (pin.branch, pin.at)) {

@@ -21,7 +21,7 @@ pub(crate) fn referenced_by(entry: &EntryRef<'_>) -> Result<Option<(BranchId, Ve
 }
 
 /// Returns true if an entry after `after`, up to `to`, may reference a version that `checkpoint`
-/// lacks. The entries start at `offset` in `segment`.
+/// lacks, or has its pages in a later checkpoint. The entries start at `offset` in `segment`.
 pub(crate) fn references_before(
     store: &Arc<Store>,
     checkpoint: Version,
@@ -35,7 +35,8 @@ pub(crate) fn references_before(
     let (mut version, mut found) = (after, false);
     while version < to && !found {
         let entry = log_reader.read(version, &mut cursor)?;
-        found = !referenced_by(&entry).map_err(|defect| defect.at(store.path(), cursor.offset))?.is_none_or(has);
+        found = !referenced_by(&entry).map_err(|defect| defect.at(store.path(), cursor.offset))?.is_none_or(has)
+            || entry.bulk_checkpoint() > Some(checkpoint);
         version = entry.header.version;
         cursor.offset += entry.header.length;
     }

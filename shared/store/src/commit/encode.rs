@@ -56,18 +56,21 @@ pub(crate) struct EncodedTransaction<'a> {
     transaction: &'a Transaction,
     payload: &'a Payload,
     pages: SmallVec<[(PageNo, Stored); 4]>,
+    /// The checkpoint that holds all pages instead.
+    checkpoint: Option<Version>,
 }
 
 impl<'a> EncodedTransaction<'a> {
-    pub(crate) fn new(commit: &Commit<'a>) -> EncodedTransaction<'a> {
+    pub(crate) fn new(commit: &Commit<'a>, checkpoint: Option<Version>) -> EncodedTransaction<'a> {
         assert!(commit.lock.is_held(), "a commit without the branch's write lock");
         let Commit { transaction, changed, payload, .. } = *commit;
         let stored = |page: &PageNo| match transaction.difference(*page) {
             Some(difference) => Stored::new(Form::Difference, difference.len()),
             None => Stored::new(Form::Image, transaction.page_size()),
         };
+        let changed = if checkpoint.is_some() { &[] } else { changed };
         let pages = changed.iter().map(|page| (*page, stored(page))).collect();
-        EncodedTransaction { transaction, payload, pages }
+        EncodedTransaction { transaction, payload, pages, checkpoint }
     }
 
     fn bytes(&self, page: PageNo) -> Result<Cow<'_, [u8]>, LogError> {
@@ -91,8 +94,10 @@ impl<'a> EncodedTransaction<'a> {
             schema: &self.payload.schema,
             changeset: &self.payload.changeset,
             derived: self.payload.derived,
-            fast_forward: self.payload.fast_forward,
-            note: Cow::Owned(TransactionNote { merged, is_resync, identity: None }.encode()),
+            fast_forward: self.payload.fast_forward || self.checkpoint.is_some(),
+            note: Cow::Owned(
+                TransactionNote { merged, is_resync, checkpoint: self.checkpoint, identity: None }.encode(),
+            ),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The commit path: write locks, transactions, conflict checks and appends.
 
 pub mod appender;
+pub mod bulk;
 pub mod clock;
 pub mod cluster_appender;
 pub mod encode;

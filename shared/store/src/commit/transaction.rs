@@ -5,17 +5,24 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use maniac_base::{PageError, PageErrorKind, PageNo, PageSource};
+use maniac_chunk::Dictionary;
 use maniac_log::LogError;
+use parking_lot::RwLock;
 
+use crate::checkpoint::dictionary::MAX_SAMPLE_BYTES;
+use crate::commit::bulk::{BulkCheckpoint, BulkWrite};
 use crate::commit::spill::SpillFile;
 use crate::error::StoreError;
 use crate::snapshot::delta::Comparison;
 use crate::snapshot::{Snapshot, StoredPage, delta};
 
-/// The bytes of pages that a transaction keeps in memory. Further pages go to a spill file.
-pub(crate) const MEMORY_LIMIT: usize = 64 << 20;
+/// The most bytes of pages that a [`Transaction::in_background`] keeps in memory.
+pub(crate) const BACKGROUND_BYTES: u64 = 16 << 20;
+/// If a backup or another task holds the checkpoint lock for longer, a commit goes through the log.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A transaction with more pages is stored as full images in its own segment, and its changesets
 /// should be derived later instead of stored.
@@ -47,6 +54,8 @@ fn shared_page(bytes: &[u8]) -> Arc<[u8]> {
 
 impl Drop for Transaction {
     fn drop(&mut self) {
+        // In the child of a fork, the files are the parent's.
+        std::mem::forget(self.bulk.take_if(|_| self.base.store().check_process().is_err()));
         for mut page in self.compared.drain(..).filter_map(|compared| compared.before) {
             if Arc::get_mut(&mut page).is_some() {
                 // This fails only while the thread exits, when the buffer is not needed.
@@ -71,6 +80,9 @@ struct Compared {
 }
 
 /// Uncommitted page writes on top of a snapshot. Dropping the transaction discards them.
+///
+/// The first pages stay in memory, and further ones go to packs. A page that is written again moves
+/// from there to a spill file, in which it can be overwritten. A page is in only one of the three.
 pub struct Transaction {
     base: Snapshot,
     page_size: u32,
@@ -78,7 +90,11 @@ pub struct Transaction {
     pages: BTreeMap<PageNo, Slot>,
     /// The results of `changed` for the pages that exist in the base, sorted by page.
     compared: Vec<Compared>,
-    in_memory: usize,
+    /// The bytes of pages that may still be kept in memory.
+    free_memory: u64,
+    lock_timeout: Duration,
+    /// Each page in the packs differs from the base.
+    bulk: Option<Box<RwLock<BulkWrite>>>,
     spill: Option<SpillFile>,
     spilled: u64,
 }
@@ -88,15 +104,26 @@ impl Transaction {
     pub fn new(base: Snapshot) -> Transaction {
         let (page_size, page_count) = (base.page_size() as u32, base.page_count());
         Transaction {
+            free_memory: base.store().limits().transaction_bytes,
             base,
             page_size,
             page_count,
             pages: BTreeMap::new(),
             compared: Vec::new(),
-            in_memory: 0,
+            lock_timeout: LOCK_TIMEOUT,
+            bulk: None,
             spill: None,
             spilled: 0,
         }
+    }
+
+    /// Starts a transaction for which no application waits. It uses less memory, and rather waits for
+    /// the checkpoint lock than store its pages twice.
+    pub fn in_background(base: Snapshot) -> Transaction {
+        let mut transaction = Transaction::new(base);
+        transaction.free_memory = transaction.free_memory.min(BACKGROUND_BYTES);
+        transaction.lock_timeout = Duration::MAX;
+        transaction
     }
 
     /// Returns the snapshot on which the transaction started.
@@ -132,35 +159,96 @@ impl Transaction {
                 let at = *n * u64::from(self.page_size);
                 self.spill_file()?.write(bytes, at).map_err(StoreError::io(self.path(), "spill pages in"))?;
             }
-            None if self.in_memory < MEMORY_LIMIT => {
-                self.in_memory += bytes.len();
+            None if self.free_memory > 0 => {
+                self.free_memory = self.free_memory.saturating_sub(bytes.len() as u64);
                 self.pages.insert(no, Slot::Memory(shared_page(bytes)));
             }
             None => {
+                if self.write_to_packs(no, bytes)? {
+                    return Ok(());
+                }
                 let n = self.spilled;
                 let at = n * u64::from(self.page_size);
                 self.spill_file()?.write(bytes, at).map_err(StoreError::io(self.path(), "spill pages in"))?;
                 self.spilled += 1;
                 self.pages.insert(no, Slot::Spilled(n));
+                self.bulk.iter_mut().for_each(|bulk| bulk.get_mut().pages.remove(no));
             }
         }
         Ok(())
     }
 
-    /// Returns the pages that have been written, in order.
-    pub fn written(&self) -> impl ExactSizeIterator<Item = PageNo> {
-        self.pages.keys().copied()
+    /// Returns false if the page must be spilled instead.
+    fn write_to_packs(&mut self, no: PageNo, bytes: &[u8]) -> Result<bool, StoreError> {
+        if self.is_in_packs(no) {
+            return Ok(false);
+        } else if no.0 <= self.base.page_count()
+            && self.base.page(no).map_err(|error| self.read_error(&error))? == bytes
+        {
+            return Ok(true);
+        } else if self.bulk.is_none() && self.spill.is_none() {
+            let bulk = BulkWrite::begin(self.base.store(), self.page_size, self.lock_timeout, || self.train())?;
+            self.bulk = bulk.map(|bulk| Box::new(RwLock::new(bulk)));
+        }
+        match self.bulk.as_mut().map(|bulk| &mut bulk.get_mut().pages) {
+            Some(pages) if !pages.is_finished() => Ok(pages.write(no, bytes).map(|()| true)?),
+            _ => Ok(false),
+        }
     }
 
-    /// Returns the bytes of pages in the spill file.
+    /// Trains a dictionary on the pages in memory.
+    fn train(&self) -> Option<Dictionary> {
+        let step = 1 + 2 * self.pages.len() * self.page_size as usize / MAX_SAMPLE_BYTES;
+        let samples: Vec<_> = self.pages.keys().step_by(step).filter_map(|no| self.shared(*no)).collect();
+        Dictionary::train(&samples.concat(), self.page_size as usize, self.page_count)
+    }
+
+    fn is_in_packs(&self, no: PageNo) -> bool {
+        self.bulk.as_ref().is_some_and(|bulk| bulk.read().pages.contains(no))
+    }
+
+    fn has_packed_pages(&self) -> bool {
+        self.bulk.as_ref().is_some_and(|bulk| bulk.read().pages.numbers().next().is_some())
+    }
+
+    /// Adds the pages in packs to a sorted list of the others.
+    fn with_packed_pages(&self, mut pages: Vec<PageNo>) -> Vec<PageNo> {
+        if let Some(bulk) = &self.bulk {
+            pages.extend(bulk.read().pages.numbers());
+            pages.sort_unstable();
+        }
+        pages
+    }
+
+    /// Writes all pages into a checkpoint, if some are in packs. Only the first call can do that.
+    pub(crate) fn checkpoint(&self) -> Result<Option<BulkCheckpoint>, StoreError> {
+        let bulk = self.bulk.as_ref().filter(|bulk| self.has_packed_pages() && !bulk.read().pages.is_finished());
+        let Some(bulk) = bulk else { return Ok(None) };
+        bulk.write().pages.finish()?;
+        let buffered: Vec<PageNo> = self.pages.keys().copied().collect();
+        bulk.read().checkpoint(self.base.store(), self.base.branch(), (self, &buffered), self.lock_timeout)
+    }
+
+    /// Returns the pages that may differ from the base, in order.
+    pub fn written(&self) -> Vec<PageNo> {
+        self.with_packed_pages(self.pages.keys().copied().collect())
+    }
+
+    /// Returns the number of pages that a commit must still write.
+    pub(crate) fn buffered_pages(&self) -> usize {
+        self.pages.len()
+    }
+
+    /// Returns the bytes of the transaction's files.
     pub fn spilled_bytes(&self) -> u64 {
-        self.spilled * u64::from(self.page_size)
+        self.spilled * u64::from(self.page_size) + self.bulk.as_ref().map_or(0, |bulk| bulk.read().pages.bytes())
     }
 
     /// Makes the database end after `pages` pages.
     pub fn truncate(&mut self, pages: u32) {
         self.page_count = pages;
         self.pages.retain(|no, _| no.0 <= pages);
+        self.bulk.iter_mut().for_each(|bulk| bulk.get_mut().pages.truncate(pages));
     }
 
     fn path(&self) -> &std::path::Path {
@@ -189,7 +277,7 @@ impl Transaction {
         let mut changed = Vec::with_capacity(self.pages.len());
         let (mut same, mut compared) = (Vec::new(), Vec::with_capacity(self.pages.len().min(LARGE_TRANSACTION_PAGES)));
         // Compute no differences for a large transaction, since they would be held in memory.
-        let few = self.pages.len() <= LARGE_TRANSACTION_PAGES;
+        let few = self.bulk.is_none() && self.pages.len() <= LARGE_TRANSACTION_PAGES;
         for no in self.pages.keys().copied() {
             if no.0 > self.base.page_count() {
                 changed.push(no);
@@ -219,7 +307,7 @@ impl Transaction {
         }
         self.compared = compared;
         same.iter().for_each(|no| drop(self.pages.remove(no)));
-        Ok(changed)
+        Ok(self.with_packed_pages(changed))
     }
 
     /// Writes zeroes to new pages that SQLite skipped because it freed them again. If the database
@@ -227,7 +315,7 @@ impl Transaction {
     /// and readers would disagree about its content.
     fn fill_gaps(&mut self) -> Result<(), StoreError> {
         for no in (self.base.page_count()..self.page_count).map(|before| PageNo(before + 1)) {
-            if !self.pages.contains_key(&no) {
+            if !self.pages.contains_key(&no) && !self.is_in_packs(no) {
                 self.write(no, &vec![0; self.page_size as usize])?;
             }
         }
@@ -246,7 +334,7 @@ impl Transaction {
                 return Ok(false);
             }
         }
-        Ok(self.page_count == self.base.page_count())
+        Ok(!self.has_packed_pages() && self.page_count == self.base.page_count())
     }
 
     /// Returns the difference to store, or `None` for a full image. Call `changed` first.
@@ -261,7 +349,7 @@ impl Transaction {
 
     /// Returns true if the transaction changes nothing. Call [`Transaction::changed`] first.
     pub fn is_empty(&self) -> bool {
-        self.pages.is_empty() && self.page_count == self.base.page_count()
+        self.pages.is_empty() && !self.has_packed_pages() && self.page_count == self.base.page_count()
     }
 
     /// Returns true if so many pages changed that the changesets should be derived, not stored.
@@ -292,19 +380,21 @@ impl PageSource for Transaction {
     }
 
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
+        let failed = |reason| PageError { page: no, kind: PageErrorKind::Io, reason };
         match self.pages.get(&no) {
             Some(Slot::Memory(page)) => Ok(Cow::Borrowed(page)),
             Some(Slot::Spilled(n)) => {
                 let mut page = vec![0; self.page_size as usize];
                 let file = self.spill.as_ref().expect("a spilled page has a file");
-                file.read(&mut page, n * u64::from(self.page_size)).map_err(|error| PageError {
-                    page: no,
-                    kind: PageErrorKind::Io,
-                    reason: error.to_string(),
-                })?;
+                file.read(&mut page, n * u64::from(self.page_size)).map_err(|error| failed(error.to_string()))?;
                 Ok(Cow::Owned(page))
             }
             None if no.0 == 0 || no.0 > self.page_count => Err(PageError::out_of_range(no, self.page_count)),
+            None if let Some(bulk) = &self.bulk
+                && let Some(page) = bulk.read().pages.page(no).map_err(|error| failed(error.to_string()))? =>
+            {
+                Ok(Cow::Owned(page))
+            }
             None if no.0 > self.base.page_count() => Ok(Cow::Owned(vec![0; self.page_size as usize])),
             None => self.base.page(no),
         }
@@ -315,7 +405,7 @@ impl PageSource for Transaction {
     }
 
     fn read(&self, no: PageNo, from: usize, out: &mut [u8]) -> Result<(), PageError> {
-        if self.pages.contains_key(&no) || no.0 > self.base.page_count() {
+        if self.pages.contains_key(&no) || self.is_in_packs(no) || no.0 > self.base.page_count() {
             out.copy_from_slice(&self.page(no)?[from..from + out.len()]);
             return Ok(());
         }

@@ -18,10 +18,17 @@ pub struct BranchState {
     pub(super) commits: Vec<Version>,
     /// The version of each merge commit, with the branch and version that it merged.
     pub(super) merges: Vec<(Version, BranchId, Version)>,
-    /// The merges since the index's checkpoint that have replaced all pages by those of their
-    /// source.
-    pub(super) fast_forwards: Vec<(Version, BranchId, Version)>,
+    /// The commits since the index's checkpoint that have replaced all pages by those of a source.
+    pub(super) fast_forwards: Vec<(Version, Source)>,
     pub(super) heads: Heads,
+}
+
+/// The pages that a fast-forward takes.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Source {
+    Merged(BranchId, Version),
+    /// The bulk tree of the index's checkpoint.
+    Bulk(Root),
 }
 
 pub(super) struct AtCheckpoint {
@@ -82,7 +89,7 @@ impl BranchState {
     }
 
     /// Returns the newest indexed fast-forward at or before `at`, with its source.
-    pub(super) fn fast_forward_at(&self, at: Version) -> Option<(Version, BranchId, Version)> {
+    pub(super) fn fast_forward_at(&self, at: Version) -> Option<(Version, Source)> {
         self.fast_forwards.iter().rfind(|(version, ..)| *version <= at).copied()
     }
 

@@ -8,6 +8,7 @@ use maniac_chunk::Root;
 use smallvec::SmallVec;
 
 use super::Index;
+use super::branches::Source;
 
 /// The source of the pages for which the index has no frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,8 +49,11 @@ impl Index {
     pub fn page_lineage(&self, branch: BranchId, at: Version) -> Lineage {
         let step = |&(id, limit): &(BranchId, Version)| {
             let state = &self.branches[id.0 as usize];
-            let source = state.fast_forward_at(limit).map(|(_, source, version)| (source, version));
-            source.or_else(|| Some((state.parent?, limit.min(state.fork))))
+            match state.fast_forward_at(limit) {
+                Some((_, Source::Merged(source, version))) => Some((source, version)),
+                Some((_, Source::Bulk(_))) => None,
+                None => Some((state.parent?, limit.min(state.fork))),
+            }
         };
         std::iter::successors(Some((branch, at)), step).collect()
     }
@@ -80,8 +84,10 @@ impl Index {
     /// Returns how many steps of a page lineage a lookup must search, and where it continues.
     pub fn origin(&self, lineage: &Lineage) -> (usize, Origin) {
         for (n, (branch, limit)) in lineage.iter().enumerate() {
-            if self.branches[branch.0 as usize].fast_forward_at(*limit).is_some() {
-                continue;
+            match self.branches[branch.0 as usize].fast_forward_at(*limit) {
+                Some((_, Source::Merged(..))) => continue,
+                Some((version, Source::Bulk(root))) => return (n + 1, Origin::Checkpoint(version, root)),
+                None => (),
             }
             if *limit < self.start
                 && let Some((version, root)) = self.pin(*branch, *limit)

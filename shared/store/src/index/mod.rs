@@ -24,6 +24,7 @@ use crate::conflict;
 use crate::manifests::manifest::Manifest;
 use crate::retention::{Retention, Tag};
 use crate::size_limits::SizeLimits;
+use branches::Source;
 use frames::Frames;
 
 pub use branches::BranchState;
@@ -68,7 +69,8 @@ pub struct Index {
     page_size: u32,
     retention: Retention,
     size_limits: SizeLimits,
-    compression: Compression,
+    /// `None` until an entry or a checkpoint sets it.
+    compression: Option<Compression>,
     tags: BTreeMap<String, Tag>,
     /// The checkpoint's pins: from a branch and version to its newest commit then, and its pages.
     pins: FxHashMap<(BranchId, Version), (Version, Root)>,
@@ -77,6 +79,7 @@ pub struct Index {
     /// Bytes of its entries in the log.
     bytes: u64,
     fast_forwards: usize,
+    bulk_root: Option<Root>,
 }
 
 impl Index {
@@ -93,11 +96,12 @@ impl Index {
             page_size: 0,
             retention: Retention::default(),
             size_limits: SizeLimits::default(),
-            compression: Compression::default(),
+            compression: None,
             tags: BTreeMap::new(),
             pins: FxHashMap::default(),
             live_bytes: 0,
             last_pack: 0,
+            bulk_root: None,
             bytes: 0,
             fast_forwards: 0,
         }
@@ -115,11 +119,12 @@ impl Index {
             page_size: manifest.page_size,
             retention: manifest.retention,
             size_limits: manifest.size_limits,
-            compression: manifest.compression,
+            compression: Some(manifest.compression),
             tags: manifest.tags.iter().map(|tag| (tag.name.clone(), tag.clone())).collect(),
             pins: manifest.pins.iter().map(|pin| ((pin.branch, pin.at), (pin.version, pin.root))).collect(),
             live_bytes: manifest.live_bytes,
             last_pack: manifest.last_pack,
+            bulk_root: manifest.bulk_root,
             bytes: 0,
             fast_forwards: 0,
         }
@@ -138,7 +143,7 @@ impl Index {
         self.size_limits
     }
 
-    pub fn compression(&self) -> Compression {
+    pub fn compression(&self) -> Option<Compression> {
         self.compression
     }
 
@@ -169,6 +174,12 @@ impl Index {
     /// Returns the number of indexed fast-forwards. Each may add a step to a page lookup.
     pub fn fast_forward_count(&self) -> usize {
         self.fast_forwards
+    }
+
+    /// Returns true if the checkpoint has a bulk tree, and an entry follows. The next checkpoint then
+    /// releases either that tree or the one that it has replaced.
+    pub fn has_bulk_commit(&self) -> bool {
+        self.bulk_root.is_some() && !self.entries.is_empty()
     }
 
     /// Returns true if the entries span a retention step, which is at least `min_ms`.
@@ -317,7 +328,7 @@ impl Index {
                 self.size_limits = SizeLimits::decode(&note(entry)?).ok_or("the size limits are malformed")?;
             }
             Some(EntryKind::Compression) => {
-                self.compression = Compression::decode(&note(entry)?).ok_or("a compression is malformed")?;
+                self.compression = Some(Compression::decode(&note(entry)?).ok_or("a compression is malformed")?);
             }
             Some(EntryKind::Tagged) => {
                 let note = TagNote::decode(&note(entry)?).ok_or("a tag's note is malformed")?;
@@ -381,22 +392,28 @@ impl Index {
             return Ok(false);
         }
         // Verify the body before trusting a merge note. Other notes are not needed here.
-        let merged = match header.note_len as usize {
-            0 | TransactionNote::IDENTITY => None,
+        let TransactionNote { merged, checkpoint, .. } = match header.note_len as usize {
+            0 | TransactionNote::IDENTITY => TransactionNote::default(),
             _ => {
                 entry.check_body().map_err(|_| "a merge's note does not match its checksum")?;
-                TransactionNote::decode(&note(entry)?).ok_or("a transaction's note is malformed")?.merged
+                TransactionNote::decode(&note(entry)?).ok_or("a transaction's note is malformed")?
             }
         };
         if merged.is_some_and(|(branch, version)| branch >= self.next_branch() || version > self.last()) {
             return Err("a merge refers to a branch or version that does not exist".into());
         }
-        match merged {
-            None if header.fast_forward => return Err("a fast-forward has no source".into()),
+        let source = match (checkpoint, merged) {
+            _ if !header.fast_forward => None,
+            (Some(checkpoint), _) => {
+                let root = self.bulk_root.filter(|root| checkpoint == start && root.pages == header.page_count);
+                Some(Source::Bulk(root.ok_or("a bulk transaction does not match its checkpoint")?))
+            }
+            (None, None) => return Err("a fast-forward has no source".into()),
             // Another node may have dropped the source, whose pages a checkpoint then discards.
-            Some((source, _)) if header.fast_forward && self.branch(source).is_none() => return Ok(false),
-            _ => self.fast_forwards += usize::from(header.fast_forward),
-        }
+            (None, Some((source, _))) if self.branch(source).is_none() => return Ok(false),
+            (None, Some((source, version))) => Some(Source::Merged(source, version)),
+        };
+        self.fast_forwards += usize::from(header.fast_forward);
         let ordinal = u32::try_from(self.entries.len()).map_err(|_| "more than 2^32 entries")?;
         let Index { frames, branches, .. } = self;
         let branch = &mut branches[header.branch.0 as usize];
@@ -419,10 +436,8 @@ impl Index {
             branch.heads.set(frame.page, id);
         }
         branch.commits.push(header.version);
-        if let Some((from, version)) = merged {
-            branch.merges.push((header.version, from, version));
-            branch.fast_forwards.extend(header.fast_forward.then_some((header.version, from, version)));
-        }
+        branch.merges.extend(merged.map(|(from, version)| (header.version, from, version)));
+        branch.fast_forwards.extend(source.map(|source| (header.version, source)));
         self.page_size = header.page_size;
         Ok(true)
     }

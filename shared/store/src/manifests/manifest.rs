@@ -15,8 +15,10 @@ use crate::manifests::{catalog, encrypted_manifest};
 use crate::retention::{RETENTION, Retention, Tag};
 use crate::size_limits::SizeLimits;
 
-/// The highest format that this build reads. It adds the size limits to `BASIC_FORMAT`.
-const FORMAT: u32 = 3;
+/// The highest format that this build reads. It adds a bulk tree to `LIMITS_FORMAT`.
+const FORMAT: u32 = 4;
+/// This format adds the size limits to `BASIC_FORMAT`.
+const LIMITS_FORMAT: u32 = 3;
 /// The format that is written while the size limits are the defaults, so that older builds read it.
 const BASIC_FORMAT: u32 = 2;
 const MAGIC: [u8; 4] = *b"MCAT";
@@ -26,6 +28,7 @@ const BRANCH: usize = 64;
 /// The offset of `last_pack`, which is stored in the reserved bytes of the first branch record.
 const LAST_PACK: usize = HEADER + 56;
 const MERGE: usize = 20;
+const BULK_ROOT: usize = 13;
 const PIN: usize = 40;
 /// Bytes of a tag without its name.
 const TAG: usize = 24;
@@ -46,6 +49,8 @@ pub struct Manifest {
     pub branches: Vec<BranchRecord>,
     /// Older versions of branches that are kept.
     pub pins: Vec<Pin>,
+    /// The pages of a bulk transaction, which a later entry may commit. The log has no copy of them.
+    pub bulk_root: Option<Root>,
     pub tags: Vec<Tag>,
     pub retention: Retention,
     pub size_limits: SizeLimits,
@@ -183,21 +188,29 @@ impl Manifest {
         Packs::new(disk.clone(), store.join("chunks"), id.0, self.page_size, self.packs.iter().copied()).with_keys(keys)
     }
 
-    /// Returns the page trees of all branches and pins.
+    /// Returns the page trees of all branches and pins, and the bulk tree.
     pub fn roots(&self) -> impl Iterator<Item = &Root> {
-        self.branches.iter().map(|branch| &branch.root).chain(self.pins.iter().map(|pin| &pin.root))
+        self.branches
+            .iter()
+            .map(|branch| &branch.root)
+            .chain(self.pins.iter().map(|pin| &pin.root))
+            .chain(&self.bulk_root)
     }
 
     pub fn roots_mut(&mut self) -> impl Iterator<Item = &mut Root> {
         let branches = self.branches.iter_mut().map(|branch| &mut branch.root);
-        branches.chain(self.pins.iter_mut().map(|pin| &mut pin.root))
+        branches.chain(self.pins.iter_mut().map(|pin| &mut pin.root)).chain(&mut self.bulk_root)
     }
 
     pub(crate) fn encode(&self, id: StoreId) -> Vec<u8> {
         let mut out = Vec::new();
         out.extend_from_slice(&MAGIC);
-        let has_size_limits = self.size_limits != SizeLimits::default();
-        out.extend_from_slice(&if has_size_limits { FORMAT } else { BASIC_FORMAT }.to_le_bytes());
+        let format = match self.bulk_root {
+            Some(_) => FORMAT,
+            None if self.size_limits != SizeLimits::default() => LIMITS_FORMAT,
+            None => BASIC_FORMAT,
+        };
+        out.extend_from_slice(&format.to_le_bytes());
         out.extend_from_slice(&id.0.to_be_bytes());
         out.extend_from_slice(&self.version.0.to_le_bytes());
         out.extend_from_slice(&self.time_ms.to_le_bytes());
@@ -251,8 +264,11 @@ impl Manifest {
             out.extend_from_slice(name.as_bytes());
         }
         self.packs.iter().for_each(|pack| out.extend_from_slice(&pack.to_le_bytes()));
-        if has_size_limits {
+        if format >= LIMITS_FORMAT {
             out.extend(self.size_limits.encode());
+        }
+        if let Some(root) = self.bulk_root {
+            out.extend(root.address.to_bytes().into_iter().chain(root.pages.to_le_bytes()).chain([root.levels]));
         }
         out[LAST_PACK..][..4].copy_from_slice(&self.last_pack.to_le_bytes());
         let sum = checksum(&out);
@@ -304,6 +320,10 @@ impl Manifest {
             BASIC_FORMAT => SizeLimits::default(),
             _ => SizeLimits::decode(take(SizeLimits::BYTES)?).ok_or("a manifest's size limits are malformed")?,
         };
+        let bulk_root = (u32_at(4) > LIMITS_FORMAT).then(|| {
+            let bytes = take(BULK_ROOT)?;
+            root(bytes[12], bytes, u32::from_le_bytes(bytes[8..12].try_into().expect("four bytes")))
+        });
         if !rest.is_empty() || branches.is_empty() {
             return Err("a manifest's parts do not add up".into());
         }
@@ -315,6 +335,7 @@ impl Manifest {
             page_size: u32_at(56),
             branches,
             pins,
+            bulk_root: bulk_root.transpose()?,
             tags,
             retention: Retention::decode(&bytes[76..][..RETENTION]).ok_or("a manifest's retention is malformed")?,
             compression: Compression::decode(&bytes[85..][..Compression::BYTES])
@@ -434,6 +455,7 @@ mod tests {
             ..main.clone()
         };
         Manifest {
+            bulk_root: Some(Root { pages: 9, ..Root::EMPTY }),
             version: Version(7),
             time_ms: 1_000,
             segment: Version(1),

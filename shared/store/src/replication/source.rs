@@ -60,6 +60,8 @@ pub struct CheckpointFiles {
     pub offset: u64,
     /// The numbers of the checkpoint's packs.
     pub packs: Vec<u32>,
+    /// True if a later entry may have its pages only in this checkpoint.
+    pub has_bulk_tree: bool,
 }
 
 /// Reads the parts of a store that can be sent to a replica: durable entries and checkpoints.
@@ -203,6 +205,23 @@ impl<'a> ReplicationSource<'a> {
         self.first_checkpoint(before, catalog::list(&**self.log.disk(), self.log.path())?.into_iter())
     }
 
+    /// Like [`ReplicationSource::newest_checkpoint`], but skips no readable checkpoint with a bulk
+    /// tree that is newer than `after`.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn next_checkpoint(&self, after: Version, before: LogPosition) -> Result<Option<CheckpointFiles>, StoreError> {
+        for version in
+            catalog::list(&**self.log.disk(), self.log.path())?.into_iter().filter(|version| *version > after)
+        {
+            let files = StoreError::readable(self.first_checkpoint(before, [version].into_iter()))?.flatten();
+            if files.as_ref().is_some_and(|files| files.has_bulk_tree) {
+                return Ok(files);
+            }
+        }
+        self.newest_checkpoint(before)
+    }
+
     fn first_checkpoint(
         &self,
         before: LogPosition,
@@ -210,9 +229,16 @@ impl<'a> ReplicationSource<'a> {
     ) -> Result<Option<CheckpointFiles>, StoreError> {
         let start = self.log.list()?.first().copied();
         for version in versions.filter(|version| *version <= before.version) {
-            let Manifest { time_ms, segment, offset, packs, .. } = Manifest::read(self.log, version)?;
+            let Manifest { time_ms, segment, offset, packs, bulk_root, .. } = Manifest::read(self.log, version)?;
             if segment <= before.segment && start.is_some_and(|start| start <= segment) {
-                return Ok(Some(CheckpointFiles { version, time_ms, segment, offset, packs }));
+                return Ok(Some(CheckpointFiles {
+                    version,
+                    time_ms,
+                    segment,
+                    offset,
+                    packs,
+                    has_bulk_tree: bulk_root.is_some(),
+                }));
             }
         }
         Ok(None)

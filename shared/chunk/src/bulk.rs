@@ -1,0 +1,241 @@
+//! Writes pages to new packs as they arrive, before they belong to a tree.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use maniac_base::{PageNo, checksum};
+
+use crate::CHUNK;
+use crate::address::PackAddress;
+use crate::chunk::{Slot, Slots};
+use crate::compression::Compression;
+use crate::dictionary::Dictionary;
+use crate::error::ChunkError;
+use crate::items::Items;
+use crate::packs::Packs;
+use crate::tree::Root;
+use crate::writer::Writer;
+
+/// A pack grows to this fraction of all earlier ones, so that their number stays small.
+const GROWTH_DIVISOR: u64 = 8;
+
+/// The written pages of one chunk.
+struct Written {
+    /// A bit for each page, from the lowest on.
+    pages: u64,
+    /// The chunk's record from the time when it was last complete, or null.
+    record: PackAddress,
+    /// The pages that have been written since, by their index in the chunk.
+    slots: Vec<(u8, Slot)>,
+}
+
+/// A set of pages in packs of its own. Memory holds only the locations of incomplete chunks.
+pub struct BulkPages {
+    /// The finished packs, all of which are open.
+    packs: Packs,
+    /// `None` after [`BulkPages::finish`], or after a pack was lost.
+    writer: Option<Writer>,
+    is_finished: bool,
+    /// The first number is that of the current pack.
+    numbers: Range<u32>,
+    compression: Compression,
+    min_pack_bytes: u64,
+    finished_bytes: u64,
+    chunks: BTreeMap<u32, Written>,
+}
+
+/// Returns the chunk of a page, and its index in that chunk.
+fn position(no: PageNo) -> (u32, u8) {
+    ((no.0 - 1) / CHUNK, ((no.0 - 1) % CHUNK) as u8)
+}
+
+impl Written {
+    fn slot(&self, items: &impl Items, index: u8) -> Result<Option<Slot>, ChunkError> {
+        match self.slots.iter().find(|(at, _)| *at == index) {
+            _ if self.pages >> index & 1 == 0 => Ok(None),
+            Some((_, slot)) => Ok(Some(*slot)),
+            None => items.slot(self.record, index.into()),
+        }
+    }
+
+    fn write_over(&self, items: &impl Items, mut slots: Slots) -> Result<Slots, ChunkError> {
+        for (slot, index) in slots.iter_mut().zip(0..) {
+            *slot = self.slot(items, index)?.or(*slot);
+        }
+        Ok(slots)
+    }
+
+    fn read(&self, items: &impl Items, index: u8) -> Result<Option<Vec<u8>>, ChunkError> {
+        self.slot(items, index)?.map(|slot| Ok(items.slot_page(&slot)?.into_owned())).transpose()
+    }
+
+    fn retain(&mut self, mask: u64) {
+        self.pages &= mask;
+        self.slots.retain(|(index, _)| mask >> index & 1 == 1);
+    }
+}
+
+impl BulkPages {
+    /// Starts in the directory of `packs`, an empty set. No other writer may use `numbers`, of which
+    /// there must be at least two. Each pack but the last gets at least `min_pack_bytes`.
+    ///
+    /// # Errors
+    /// `Io` if a file cannot be written.
+    pub fn begin(
+        packs: Packs,
+        numbers: Range<u32>,
+        compression: Compression,
+        dictionary: Option<&Dictionary>,
+        min_pack_bytes: u64,
+    ) -> Result<BulkPages, ChunkError> {
+        let (first, chunks) = (numbers.start, BTreeMap::new());
+        let mut pages = BulkPages {
+            packs,
+            writer: None,
+            is_finished: false,
+            numbers,
+            compression,
+            min_pack_bytes,
+            finished_bytes: 0,
+            chunks,
+        };
+        if let Some(dictionary) = dictionary {
+            Writer::write_dictionary(&pages.packs, first, dictionary)?;
+            pages.open_finished()?;
+        }
+        pages.begin_pack(dictionary.map_or(0, |_| first))?;
+        Ok(pages)
+    }
+
+    fn begin_pack(&mut self, dictionary: u32) -> Result<(), ChunkError> {
+        self.writer = Some(Writer::begin(&self.packs, self.numbers.start, self.compression, dictionary)?);
+        Ok(())
+    }
+
+    fn finish_pack(&mut self) -> Result<(), ChunkError> {
+        self.writer.take().ok_or_else(|| self.lost())?.finish()?;
+        self.open_finished()
+    }
+
+    fn open_finished(&mut self) -> Result<(), ChunkError> {
+        self.packs = self.packs.with(self.packs.numbers().chain([self.numbers.start]));
+        self.finished_bytes += self.packs.length(self.numbers.start)?;
+        self.numbers.start += 1;
+        Ok(())
+    }
+
+    fn lost(&self) -> ChunkError {
+        ChunkError::io(self.packs.directory(), "use the pages in")(std::io::Error::other("an earlier write has failed"))
+    }
+
+    /// Adds a page that is not in the set.
+    ///
+    /// # Errors
+    /// `Io` if a file cannot be written, or the set is finished. If pages were lost, later calls fail too.
+    pub fn write(&mut self, no: PageNo, page: &[u8]) -> Result<(), ChunkError> {
+        let max_bytes = self.min_pack_bytes.max(self.finished_bytes / GROWTH_DIVISOR);
+        if let Some(full) = self.writer.as_ref().filter(|writer| writer.length() >= max_bytes && self.numbers.len() > 1)
+        {
+            let dictionary = full.dictionary;
+            self.finish_pack()?;
+            self.begin_pack(dictionary)?;
+        }
+        let Some(writer) = &mut self.writer else { return Err(self.lost()) };
+        let (slot, (chunk, index)) = (writer.append_page(page, checksum(page))?, position(no));
+        let written =
+            self.chunks.entry(chunk).or_insert(Written { pages: 0, record: PackAddress::NULL, slots: Vec::new() });
+        written.pages |= 1 << index;
+        written.slots.push((index, slot));
+        if written.pages == u64::MAX {
+            let slots = written.write_over(writer, [None; CHUNK as usize])?;
+            (written.record, written.slots) = (writer.append_chunk(&slots, PackAddress::NULL)?, Vec::new());
+        }
+        Ok(())
+    }
+
+    /// Returns a page, if it is in the set.
+    ///
+    /// # Errors
+    /// `Io` or `Corrupt` if it cannot be read.
+    pub fn page(&self, no: PageNo) -> Result<Option<Vec<u8>>, ChunkError> {
+        let (chunk, index) = position(no);
+        match (self.chunks.get(&chunk), &self.writer) {
+            (None, _) => Ok(None),
+            (Some(written), Some(writer)) => written.read(writer, index),
+            (Some(written), None) if self.is_finished => written.read(&self.packs, index),
+            _ => Err(self.lost()),
+        }
+    }
+
+    /// Returns true if the page is in the set.
+    pub fn contains(&self, no: PageNo) -> bool {
+        let (chunk, index) = position(no);
+        self.chunks.get(&chunk).is_some_and(|written| written.pages >> index & 1 == 1)
+    }
+
+    /// Returns the numbers of the pages in ascending order.
+    pub fn numbers(&self) -> impl Iterator<Item = PageNo> {
+        self.chunks.iter().flat_map(|(chunk, written)| {
+            (0..CHUNK)
+                .filter(|index| written.pages >> index & 1 == 1)
+                .map(move |index| PageNo(chunk * CHUNK + index + 1))
+        })
+    }
+
+    /// Removes a page. Its bytes stay in the pack until that is compacted.
+    pub fn remove(&mut self, no: PageNo) {
+        let (chunk, index) = position(no);
+        self.chunks.entry(chunk).and_modify(|written| written.retain(!(1 << index)));
+    }
+
+    /// Removes the pages after number `pages`.
+    pub fn truncate(&mut self, pages: u32) {
+        self.chunks.split_off(&pages.div_ceil(CHUNK));
+        self.chunks.entry(pages / CHUNK).and_modify(|written| written.retain((1 << (pages % CHUNK)) - 1));
+    }
+
+    /// Returns the size of the packs in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.finished_bytes + self.writer.as_ref().map_or(0, Writer::length)
+    }
+
+    /// Returns the finished packs, which stay readable if their files are moved.
+    pub fn packs(&self) -> &Packs {
+        &self.packs
+    }
+
+    /// Returns true after [`BulkPages::finish`] has succeeded.
+    pub fn is_finished(&self) -> bool {
+        self.is_finished
+    }
+
+    /// Makes all packs durable. The pages can still be read, but none can be added.
+    ///
+    /// # Errors
+    /// `Io` if a file cannot be written. The pages are then lost.
+    pub fn finish(&mut self) -> Result<(), ChunkError> {
+        self.finish_pack()?;
+        self.is_finished = true;
+        Ok(())
+    }
+
+    /// Returns a tree of `pages` pages that equals `root` with this set written over it. `writer`
+    /// must have the packs of both. No page is copied.
+    ///
+    /// # Errors
+    /// `Io` or `Corrupt` if a pack cannot be read or written.
+    pub fn write_tree(&self, root: &Root, pages: u32, writer: &mut Writer) -> Result<Root, ChunkError> {
+        let mut chunks = BTreeMap::new();
+        for (&no, written) in self.chunks.iter().filter(|(_, written)| written.pages != 0) {
+            let address = if written.pages == u64::MAX && written.slots.is_empty() {
+                written.record
+            } else {
+                let old = root.chunk(writer, no)?;
+                let slots = written.write_over(writer, writer.slots(old)?)?;
+                writer.append_chunk(&slots, old)?
+            };
+            chunks.insert(no, address);
+        }
+        writer.replace_chunks(root, pages, chunks)
+    }
+}
