@@ -83,6 +83,7 @@ SUITES = {
     "store_simulation": tests("store", "simulation::", CASES=300),
     "connection_simulation": tests("connection", "(model|simulation)::", CASES=300),
     "raft_simulation": tests("raft", "simulation::", CASES=40),
+    "bulk": tests("store|remote", "bulk::every|simulation_tests::bulk", CASES=100),
     "interrupted": tests("store", "interrupted::", STRIDE=9),
     "fuzz": tests("fuzz", "", INPUTS=2000),
     "crash": tests("torture", "crash::", ROUNDS=50),

@@ -21,6 +21,7 @@
 //! maniac-bench lazy     a store of ten gigabytes, opened while its pages are in the bucket
 //! maniac-bench lake     files and queries of a lake under updates, with and without maintenance
 //! maniac-bench lake_cost  what a lake costs as it ages, against the build in MANIAC_BASELINE
+//! maniac-bench large_file the backup of a 2 GB file, against Litestream
 //! maniac-bench tiers    bytes and requests to S3 of a tiered mirror's lake
 //! maniac-bench scan     a table read and copied into DuckDB, against sqlite_scanner
 //! maniac-bench analytics  queries of a mirror, against stock SQLite
@@ -140,6 +141,7 @@ fn main() -> ExitCode {
         Some("hattrick") => rows(arguments.get(1)).and_then(hattrick::run),
         Some("lake") => lake::run(),
         Some("lake_cost") => script("lake_cost.py"),
+        Some("large_file") => script("large_file.py"),
         Some("tiers") => tiers::run(),
         Some("remote") => remote::run(),
         Some("lazy") => remote::lazy(),
@@ -155,7 +157,7 @@ fn main() -> ExitCode {
         Some("schema") => schema::run(),
         Some("large") => rows(arguments.get(1)).and_then(large::run),
         _ => {
-            let names = "sqlite|shapes|speedtest1|follow|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|lake_cost|tiers|scan|analytics|branches|mappings|updates|keys|views|schema|pages|sizes|large";
+            let names = "sqlite|shapes|speedtest1|follow|large_file|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|lake_cost|tiers|scan|analytics|branches|mappings|updates|keys|views|schema|pages|sizes|large";
             Err(format!("usage: maniac-bench {names} [rows]").into())
         }
     };

@@ -30,7 +30,7 @@ fn a_backup_has_all_branches_versions_and_segments() {
     let dev = store.refs().create_branch("dev", "main", None).unwrap().id;
     for n in 2..=120_u8 {
         // A transaction that is larger than a segment has one to itself.
-        let count = if n == 50 { 140_000 } else { 3 };
+        let count = if n == 50 { 131_000 } else { 3 };
         let pages: Vec<_> = (1..=count).map(|page| (page, n)).collect();
         let base = store.snapshot(if n % 2 == 0 { dev } else { BranchId::MAIN }, store.head()).unwrap();
         commit_on(base, &pages, Durability::Off).unwrap();

@@ -104,8 +104,9 @@ fn every_version_equals_a_model() {
                 _ => (),
             }
         }
-        store.backup().create(Path::new("/backup"), &mut |_, _| true).unwrap();
-        for store in [store, reader, open(&world, "/backup", key.as_ref())] {
+        store.disk().create_directory(Path::new("/backups")).unwrap();
+        store.backup().create(Path::new("/backups/b"), &mut |_, _| true).unwrap();
+        for store in [store, reader, open(&world, "/backups/b", key.as_ref())] {
             for pair in versions.windows(2) {
                 let [old, new] = [0, 1].map(|n| store.snapshot(pair[n].0, pair[n].1).unwrap());
                 assert_eq!(fills(&new).unwrap(), pair[1].2);

@@ -83,7 +83,7 @@ fn a_store_opens_again_with_and_without_its_head() {
 fn large_entries_and_many_segments() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
-    let big: Vec<(u32, u8)> = (1..=300_000).map(|no| (no, (no % 251) as u8)).collect();
+    let big: Vec<(u32, u8)> = (1..=131_000).map(|no| (no, (no % 251) as u8)).collect();
     commit(&store, BranchId::MAIN, &big).unwrap();
     commit(&store, BranchId::MAIN, &[(5, 99)]).unwrap();
     // A later large transaction is written to a temporary segment and then renamed.

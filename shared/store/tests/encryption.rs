@@ -511,7 +511,7 @@ fn segments_and_backups_are_encrypted_too() {
     let fixture = Fixture::new();
     let store = fixture.open();
     commit(&store, BranchId::MAIN, &[(1, b'A')]).unwrap();
-    let pages: Vec<(u32, u8)> = (1..=150_000).map(|no| (no, b'a' + (no % 26) as u8)).collect();
+    let pages: Vec<(u32, u8)> = (1..=131_000).map(|no| (no, b'a' + (no % 26) as u8)).collect();
     commit(&store, BranchId::MAIN, &pages).unwrap();
     commit(&store, BranchId::MAIN, &[(1, b'Z')]).unwrap();
     assert_eq!(files(&fixture.path().join("log")).len(), 3);

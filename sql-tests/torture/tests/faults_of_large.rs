@@ -1,6 +1,6 @@
 //! Writes fail in the middle of a transaction that is too large for memory: the file that its old
-//! pages are set aside in, the one that its new pages spill to, the segment that it becomes.
-//! Nothing of it is there afterwards, and the next one works.
+//! pages are set aside in, the packs of its new pages, the file that rewritten pages spill to, and
+//! its checkpoint. Nothing of it is there afterwards, and the next one works.
 
 use maniac_sql_tests::dice::Dice;
 use maniac_torture::engine::scratch;
@@ -23,9 +23,11 @@ fn rows(count: u32, what: &str) -> String {
     )
 }
 
-fn large_transaction(host: &mut Host) -> Result<(), i32> {
-    let sql = ["BEGIN".into(), "UPDATE t SET x = 'new' || x".into(), rows(NEW_ROWS, "new"), "COMMIT".into()];
-    sql.iter().try_for_each(|sql: &String| host.run(sql).map(drop)).map_err(|error| {
+fn large_transaction(host: &mut Host, before_commit: impl FnOnce()) -> Result<(), i32> {
+    let rewrite = format!("UPDATE t SET x = 'new' || x WHERE id > {}", OLD_ROWS + NEW_ROWS - 3_000);
+    let sql = ["BEGIN".into(), "UPDATE t SET x = 'new' || x".into(), rows(NEW_ROWS, "new"), rewrite];
+    let written = sql.iter().try_for_each(|sql: &String| host.run(sql).map(drop));
+    written.map(|()| before_commit()).and_then(|()| host.run("COMMIT").map(drop)).map_err(|error| {
         // SQLite has rolled back by itself where the error left no choice.
         let _ = host.run("ROLLBACK");
         error.code
@@ -60,8 +62,8 @@ fn a_transaction_larger_than_memory() {
     host.open(&format!("{STORE}&branch=counted")).unwrap();
     host.run("PRAGMA cache_size = 100").unwrap();
     faults.arm(u64::MAX, WRITES | MAIN_THREAD, Fault { errno: EIO, persistent: false, short: false });
-    large_transaction(&mut host).unwrap();
-    let calls = faults.seen();
+    let mut calls = 0;
+    large_transaction(&mut host, || calls = faults.seen()).unwrap();
     println!("{calls} calls");
     assert!(calls > 5_000, "a transaction larger than memory writes to files");
     check(&mut host, OLD_ROWS + NEW_ROWS, "nothing failed");
@@ -79,7 +81,7 @@ fn a_transaction_larger_than_memory() {
         };
         let what = format!("call {n} of {calls}, {fault:?}");
         faults.arm(n, WRITES | MAIN_THREAD, fault);
-        let code = large_transaction(&mut host).expect_err(&what);
+        let code = large_transaction(&mut host, || ()).expect_err(&what);
         assert!(faults.failed() > 0, "{what}");
         assert!(if fault.errno == ENOSPC { code == FULL } else { code & 0xff == IOERR }, "{what}: {code}");
         check(&mut host, OLD_ROWS, &what);
@@ -91,7 +93,16 @@ fn a_transaction_larger_than_memory() {
             check(&mut host, OLD_ROWS, &format!("{what}, opened again"));
         }
     }
-    large_transaction(&mut host).unwrap();
+    // The number of a commit's calls depends on the checkpoints before it.
+    let (fault, mut n) = (Fault { errno: ENOSPC, persistent: true, short: false }, 1);
+    while let Err(code) = large_transaction(&mut host, || faults.arm(n, WRITES | MAIN_THREAD, fault)) {
+        assert!(code == FULL && faults.failed() > 0, "call {n} of the commit: {code}");
+        faults.disarm();
+        check(&mut host, OLD_ROWS, &format!("call {n} of the commit"));
+        n *= 3;
+    }
+    assert!(n > 9 && faults.failed() == 0);
+    faults.disarm();
     check(&mut host, OLD_ROWS + NEW_ROWS, "in the end");
 }
 
