@@ -2,10 +2,9 @@
 
 #![allow(unsafe_code)]
 
-use std::ffi::{CStr, c_char};
-
 use libduckdb_sys as ffi;
 
+use super::owned::take_text;
 use maniac_model::source::Value;
 
 /// Returns the named fields of a struct, the items of a list, or the scalar itself.
@@ -21,7 +20,7 @@ pub(super) unsafe fn values_of(value: ffi::duckdb_value) -> Vec<(String, Value)>
             _ if ffi::duckdb_is_null_value(value) => vec![(String::new(), Value::Null)],
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_STRUCT => {
                 let child = |index| {
-                    let name = text(ffi::duckdb_struct_type_child_name(logical, index));
+                    let name = take_text(ffi::duckdb_struct_type_child_name(logical, index)).unwrap_or_default();
                     (name, owned(ffi::duckdb_get_struct_child(value, index)))
                 };
                 (0..ffi::duckdb_struct_type_child_count(logical)).map(child).collect()
@@ -70,10 +69,12 @@ unsafe fn simple(value: ffi::duckdb_value) -> Value {
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UBIGINT
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_HUGEINT
-            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UHUGEINT => match text(ffi::duckdb_get_varchar(value)).parse() {
-                Ok(whole) => Value::Integer(whole),
-                Err(_) => Value::Real(ffi::duckdb_get_double(value)),
-            },
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UHUGEINT => {
+                match take_text(ffi::duckdb_get_varchar(value)).unwrap_or_default().parse() {
+                    Ok(whole) => Value::Integer(whole),
+                    Err(_) => Value::Real(ffi::duckdb_get_double(value)),
+                }
+            }
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB => {
                 let blob = ffi::duckdb_get_blob(value);
                 let bytes = match blob.data.is_null() {
@@ -83,21 +84,7 @@ unsafe fn simple(value: ffi::duckdb_value) -> Value {
                 ffi::duckdb_free(blob.data);
                 Value::Blob(bytes.into())
             }
-            _ => Value::Text(text(ffi::duckdb_get_varchar(value)).into_bytes().into()),
+            _ => Value::Text(take_text(ffi::duckdb_get_varchar(value)).unwrap_or_default().into_bytes().into()),
         }
-    }
-}
-
-/// # Safety
-/// `text` is null or a text that DuckDB has allocated for the caller.
-unsafe fn text(text: *mut c_char) -> String {
-    if text.is_null() {
-        return String::new();
-    }
-    // SAFETY: guaranteed by the caller.
-    unsafe {
-        let copy = CStr::from_ptr(text).to_string_lossy().into_owned();
-        ffi::duckdb_free(text.cast());
-        copy
     }
 }

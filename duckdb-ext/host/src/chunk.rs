@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code)]
 
-use std::ffi::{CStr, CString};
+use std::ffi::CString;
 use std::ptr;
 
 use libduckdb_sys as ffi;
@@ -10,14 +10,16 @@ use libduckdb_sys as ffi;
 use super::Session;
 use super::calls;
 use super::error::database_error;
+use super::owned::{Appender, DataChunk};
+use super::session::reason;
 use super::vector::{ColumnVector, Storage, storage_of};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Cell;
 
 /// Appends rows to one table. Only `finish` guarantees that all rows have been inserted.
 pub struct TableWriter {
-    appender: ffi::duckdb_appender,
-    chunk: ffi::duckdb_data_chunk,
+    appender: Appender,
+    chunk: DataChunk,
     storages: Vec<Storage>,
     vectors: Vec<ColumnVector>,
     filled: usize,
@@ -37,8 +39,8 @@ impl TableWriter {
         let c_string = |text: &str| CString::new(text).map_err(|_| fail("a name holds a NUL byte"));
         let (c_catalog, c_schema, c_table) = (c_string(catalog)?, c_string(schema)?, c_string(table)?);
         let mut writer = TableWriter {
-            appender: ptr::null_mut(),
-            chunk: ptr::null_mut(),
+            appender: Appender(ptr::null_mut()),
+            chunk: DataChunk(ptr::null_mut()),
             storages: Vec::new(),
             vectors: Vec::new(),
             filled: 0,
@@ -54,18 +56,16 @@ impl TableWriter {
                 c_catalog.as_ptr(),
                 c_schema.as_ptr(),
                 c_table.as_ptr(),
-                &mut writer.appender,
+                &mut writer.appender.0,
             );
             if state != ffi::duckdb_state_DuckDBSuccess {
                 return Err(writer.error());
             }
-            let columns = ffi::duckdb_appender_column_count(writer.appender);
-            let mut types = Vec::with_capacity(columns as usize);
-            for column in 0..columns {
-                types.push(ffi::duckdb_appender_column_type(writer.appender, column));
-            }
+            let columns = ffi::duckdb_appender_column_count(writer.appender.0);
+            let mut types: Vec<_> =
+                (0..columns).map(|column| ffi::duckdb_appender_column_type(writer.appender.0, column)).collect();
             let storages: Option<Vec<Storage>> = types.iter().map(|logical| storage_of(*logical)).collect();
-            writer.chunk = ffi::duckdb_create_data_chunk(types.as_mut_ptr(), columns);
+            writer.chunk.0 = ffi::duckdb_create_data_chunk(types.as_mut_ptr(), columns);
             for logical in &mut types {
                 ffi::duckdb_destroy_logical_type(logical);
             }
@@ -112,7 +112,7 @@ impl TableWriter {
         }
         let _call = calls::enter();
         // SAFETY: the appender is open; closing flushes it, and drop destroys it.
-        match unsafe { ffi::duckdb_appender_close(self.appender) } {
+        match unsafe { ffi::duckdb_appender_close(self.appender.0) } {
             ffi::duckdb_state_DuckDBSuccess => Ok(()),
             _ => Err(self.error()),
         }
@@ -126,11 +126,11 @@ impl TableWriter {
         // next rows, for which the vectors are looked up again because a reset may move their
         // buffers.
         unsafe {
-            ffi::duckdb_data_chunk_set_size(self.chunk, filled as u64);
-            if ffi::duckdb_append_data_chunk(self.appender, self.chunk) != ffi::duckdb_state_DuckDBSuccess {
+            ffi::duckdb_data_chunk_set_size(self.chunk.0, filled as u64);
+            if ffi::duckdb_append_data_chunk(self.appender.0, self.chunk.0) != ffi::duckdb_state_DuckDBSuccess {
                 return Err(self.error());
             }
-            ffi::duckdb_data_chunk_reset(self.chunk);
+            ffi::duckdb_data_chunk_reset(self.chunk.0);
             self.refresh_vectors();
         }
         Ok(())
@@ -141,7 +141,7 @@ impl TableWriter {
     unsafe fn refresh_vectors(&mut self) {
         // SAFETY: guaranteed by the caller; the chunk has one vector per storage.
         unsafe {
-            let chunk = self.chunk;
+            let chunk = self.chunk.0;
             let column = |(i, storage): (usize, &Storage)| {
                 ColumnVector::new(ffi::duckdb_data_chunk_get_vector(chunk, i as u64), *storage)
             };
@@ -157,25 +157,12 @@ impl TableWriter {
     fn error(&self) -> Error {
         // SAFETY: a failed appender still returns its error message, which is copied at once.
         let message = unsafe {
-            let text = match self.appender.is_null() {
+            let text = match self.appender.0.is_null() {
                 true => ptr::null(),
-                false => ffi::duckdb_appender_error(self.appender),
+                false => ffi::duckdb_appender_error(self.appender.0),
             };
-            match text.is_null() {
-                true => "DuckDB gave no reason".to_string(),
-                false => CStr::from_ptr(text).to_string_lossy().into_owned(),
-            }
+            reason(text)
         };
         database_error(&message, &self.name)
-    }
-}
-
-impl Drop for TableWriter {
-    fn drop(&mut self) {
-        // SAFETY: both are owned by the writer; DuckDB accepts null.
-        unsafe {
-            ffi::duckdb_appender_destroy(&mut self.appender);
-            ffi::duckdb_destroy_data_chunk(&mut self.chunk);
-        }
     }
 }

@@ -29,13 +29,11 @@ impl Scan for Holding {
     }
 
     fn producer(&self) -> Box<dyn Producer> {
-        Box::new(Holder(self.0.clone()))
+        Box::new(Holding(self.0.clone()))
     }
 }
 
-struct Holder(Arc<Barrier>);
-
-impl Producer for Holder {
+impl Producer for Holding {
     fn fill(&mut self, _: usize, _: &mut Columns) -> Result<usize> {
         self.0.wait();
         Ok(0)

@@ -8,9 +8,10 @@ use libduckdb_sys as ffi;
 
 use super::Session;
 use super::caller::Context;
+use super::owned::LogicalType;
 use super::scalar_function::{Arguments, Scalar, set_body, write_number};
 use super::session::text_of;
-use super::table_function::{Registered, c_string};
+use super::table_function::{Kind, Registered, c_string, check_registered, logical_type};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::time::timestamp_text;
 
@@ -44,20 +45,16 @@ pub fn register_lookup<C: Context>(
     context: &Arc<C>,
 ) -> Result<()> {
     // SAFETY: the session's connection is open; DuckDB copies names and types.
-    let state = unsafe {
+    unsafe {
         let name = c_string(function.name);
         let mut set = ffi::duckdb_create_scalar_function_set(name.as_ptr());
         for moment in MOMENTS {
             let mut scalar = ffi::duckdb_create_scalar_function();
             ffi::duckdb_scalar_function_set_name(scalar, name.as_ptr());
             for id in [ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR, moment] {
-                let mut logical = ffi::duckdb_create_logical_type(id);
-                ffi::duckdb_scalar_function_add_parameter(scalar, logical);
-                ffi::duckdb_destroy_logical_type(&mut logical);
+                ffi::duckdb_scalar_function_add_parameter(scalar, LogicalType(ffi::duckdb_create_logical_type(id)).0);
             }
-            let mut logical = ffi::duckdb_create_logical_type(ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT);
-            ffi::duckdb_scalar_function_set_return_type(scalar, logical);
-            ffi::duckdb_destroy_logical_type(&mut logical);
+            ffi::duckdb_scalar_function_set_return_type(scalar, logical_type(Kind::Integer).0);
             ffi::duckdb_scalar_function_set_volatile(scalar);
             set_body(scalar, Registered { function, context: context.clone() });
             ffi::duckdb_add_scalar_function_to_set(set, scalar);
@@ -65,11 +62,7 @@ pub fn register_lookup<C: Context>(
         }
         let state = ffi::duckdb_register_scalar_function_set(session.raw(), set);
         ffi::duckdb_destroy_scalar_function_set(&mut set);
-        state
-    };
-    match state {
-        ffi::duckdb_state_DuckDBSuccess => Ok(()),
-        _ => Err(Error::input(format!("DuckDB refused the function {}", function.name))),
+        check_registered(state, function.name)
     }
 }
 
@@ -77,9 +70,7 @@ impl<C: Context> Scalar for Registered<LookupFunction<C>, C> {
     unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
         // SAFETY: the arguments are a VARCHAR and one of `MOMENTS`, and NULL slots are not read.
         unsafe {
-            let mut logical = ffi::duckdb_vector_get_column_type(arguments.vector(1));
-            let kind = ffi::duckdb_get_type_id(logical);
-            ffi::duckdb_destroy_logical_type(&mut logical);
+            let kind = ffi::duckdb_get_type_id(LogicalType(ffi::duckdb_vector_get_column_type(arguments.vector(1))).0);
             let find = |row: usize| {
                 let moment = match kind {
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => text_of(arguments.strings(1).add(row)),

@@ -15,28 +15,17 @@ use parking_lot::Mutex;
 use super::Session;
 use super::caller::Context;
 use super::exit::watch;
+use super::owned::{DataChunk, LogicalType};
 use super::result_columns::columns_of;
 use super::session::ResultGuard;
-use super::table_function::{Args, Parameter, Registered, c_string, contain, destroy, register_with};
+use super::table_function::{Args, DynamicFunction, Registered, c_string, contain, destroy, register_with};
 use super::vector_copy::copy_vector;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Names;
 use maniac_model::sql::Sql;
 
 /// The declaration of a table function that runs a nested query.
-pub struct QueryFunction<C: 'static> {
-    /// The SQL name.
-    pub name: &'static str,
-    /// The summary that `maniac_functions` shows.
-    pub description: &'static str,
-    /// The parameters.
-    pub parameters: &'static [Parameter],
-    /// Builds the query.
-    pub bind: BindQuery<C>,
-}
-
-/// Builds a nested query from a call's arguments.
-pub type BindQuery<C> = fn(&Arc<C>, &Args) -> Result<Box<dyn BoundQuery>>;
+pub type QueryFunction<C> = DynamicFunction<C, Box<dyn BoundQuery>>;
 
 /// A query that a table function runs on one of the extension's connections.
 pub trait BoundQuery: Send + Sync {
@@ -122,11 +111,11 @@ pub fn register_query<C: Context>(
 
 unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
     watch();
-    contain(
-        // SAFETY: DuckDB passes a valid bind info, whose extra info is the `Registered` given at
-        // registration; bind data and result columns are handed over as the API asks. It copies the
-        // names.
-        || unsafe {
+    // SAFETY: DuckDB passes a valid bind info, whose extra info is the `Registered` given at
+    // registration; bind data and result columns are handed over as the API asks. It copies the
+    // names.
+    unsafe {
+        contain(info, ffi::duckdb_bind_set_error, || {
             let registered = &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<QueryFunction<C>, C>>();
             let args = Args::take(info, registered.function.parameters);
             let query = (registered.function.bind)(&registered.context, &args)?;
@@ -135,26 +124,23 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
             // Unlike a query, a table function needs unique column names.
             let mut names = Names::default();
             for (column, (name, _)) in (0..).zip(&answer.columns) {
-                let mut logical = ffi::duckdb_column_logical_type(result, column);
-                ffi::duckdb_bind_add_result_column(info, c_string(&names.claim(name)).as_ptr(), logical);
-                ffi::duckdb_destroy_logical_type(&mut logical);
+                let logical = LogicalType(ffi::duckdb_column_logical_type(result, column));
+                ffi::duckdb_bind_add_result_column(info, c_string(&names.claim(name)).as_ptr(), logical.0);
             }
             let columns = answer.columns.clone();
             let answer = Mutex::new(answer.is_final.then_some(answer));
             let bound = Bound { query, columns, answer };
             ffi::duckdb_bind_set_bind_data(info, Box::into_raw(Box::new(bound)).cast(), Some(destroy::<Bound>));
             Ok(())
-        },
-        // SAFETY: as above; DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_bind_set_error(info, message) },
-    );
+        });
+    }
 }
 
 unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
-    contain(
-        // SAFETY: `bind` has set the bind data; DuckDB owns the init data from here on and frees it
-        // with the given destructor. One thread produces rows, so that they stay in their order.
-        || unsafe {
+    // SAFETY: `bind` has set the bind data; DuckDB owns the init data from here on and frees it
+    // with the given destructor. One thread produces rows, so that they stay in their order.
+    unsafe {
+        contain(info, ffi::duckdb_init_set_error, || {
             let bound = &*ffi::duckdb_init_get_bind_data(info).cast::<Bound>();
             let taken = bound.answer.lock().take();
             let answer = taken.map_or_else(|| bound.query.execute(Fetch::Rows), Ok)?;
@@ -171,33 +157,21 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
             );
             ffi::duckdb_init_set_max_threads(info, 1);
             Ok(())
-        },
-        // SAFETY: as above; DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_init_set_error(info, message) },
-    );
-}
-
-/// A chunk of a result, or null at its end.
-struct Fetched(ffi::duckdb_data_chunk);
-
-impl Drop for Fetched {
-    fn drop(&mut self) {
-        // SAFETY: `self` owns the chunk; DuckDB accepts null.
-        unsafe { ffi::duckdb_destroy_data_chunk(&mut self.0) }
+        });
     }
 }
 
 unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
     watch();
-    contain(
-        // SAFETY: `init` has set the init data, which outlives the call. Both chunks are alive, and
-        // have capacity for `duckdb_vector_size` rows. `init` has checked that they have the same
-        // columns.
-        || unsafe {
+    // SAFETY: `init` has set the init data, which outlives the call. Both chunks are alive, and
+    // have capacity for `duckdb_vector_size` rows. `init` has checked that they have the same
+    // columns.
+    unsafe {
+        contain(info, ffi::duckdb_function_set_error, || {
             let answer = &*ffi::duckdb_function_get_init_data(info).cast::<Mutex<QueryResult>>();
             let mut answer = answer.lock();
             let result = answer.result.raw();
-            let fetched = Fetched(ffi::duckdb_fetch_chunk(*result));
+            let fetched = DataChunk(ffi::duckdb_fetch_chunk(*result));
             let chunk = fetched.0;
             if chunk.is_null() {
                 ffi::duckdb_data_chunk_set_size(output, 0);
@@ -216,8 +190,6 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
             }
             ffi::duckdb_data_chunk_set_size(output, rows);
             Ok(())
-        },
-        // SAFETY: as above; DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_function_set_error(info, message) },
-    );
+        });
+    }
 }

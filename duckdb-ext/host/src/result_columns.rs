@@ -2,9 +2,11 @@
 
 #![allow(unsafe_code)]
 
-use std::ffi::{CStr, c_char};
+use std::ffi::CStr;
 
 use libduckdb_sys as ffi;
+
+use super::owned::take_text;
 
 /// Returns each column's name and a string that uniquely identifies its type.
 ///
@@ -28,6 +30,7 @@ unsafe fn describe_type(mut logical: ffi::duckdb_logical_type) -> String {
     // SAFETY: guaranteed by the caller. Each accessor is called only on the types that it supports,
     // with indexes in range. This function frees the types and names that DuckDB returns.
     unsafe {
+        let taken = |text| take_text(text).unwrap_or_default();
         let id = ffi::duckdb_get_type_id(logical);
         let parts: Vec<String> = match id {
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL => {
@@ -64,16 +67,5 @@ unsafe fn describe_type(mut logical: ffi::duckdb_logical_type) -> String {
         };
         ffi::duckdb_destroy_logical_type(&mut logical);
         format!("{id}{parts:?}")
-    }
-}
-
-/// # Safety
-/// The text ends with NUL and is ours to free.
-unsafe fn taken(text: *mut c_char) -> String {
-    // SAFETY: guaranteed by the caller.
-    unsafe {
-        let owned = CStr::from_ptr(text).to_string_lossy().into_owned();
-        ffi::duckdb_free(text.cast());
-        owned
     }
 }

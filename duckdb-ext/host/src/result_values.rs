@@ -6,6 +6,7 @@ use libduckdb_sys as ffi;
 
 use super::Session;
 use super::error::internal_error;
+use super::owned::DataChunk;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Value;
 use maniac_model::sql::Sql;
@@ -21,13 +22,11 @@ pub fn query_values(session: &Session, sql: &Sql, max_bytes: usize) -> Result<Ve
         let start = values.len();
         // SAFETY: the result is valid, and each chunk is read before it is destroyed.
         unsafe {
-            let mut chunk = ffi::duckdb_fetch_chunk(*result.raw());
-            if chunk.is_null() {
+            let chunk = DataChunk(ffi::duckdb_fetch_chunk(*result.raw()));
+            if chunk.0.is_null() {
                 return Ok(values);
             }
-            let outcome = read_chunk(result.raw(), chunk, &mut values);
-            ffi::duckdb_destroy_data_chunk(&mut chunk);
-            outcome?;
+            read_chunk(result.raw(), chunk.0, &mut values)?;
         }
         bytes += values[start..].iter().map(|value| size_of::<Value>() + value.bytes()).sum::<usize>();
     }

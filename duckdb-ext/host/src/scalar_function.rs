@@ -6,8 +6,8 @@ use libduckdb_sys as ffi;
 
 use super::Session;
 use super::exit::watch;
-use super::table_function::{Kind, c_string, contain, destroy, with_type};
-use maniac_model::error::{Error, Result};
+use super::table_function::{Kind, c_string, check_registered, contain, destroy, logical_type};
+use maniac_model::error::Result;
 
 /// The body of a scalar function. DuckDB stores it as the function's extra info.
 pub(super) trait Scalar: Send + Sync + 'static {
@@ -98,18 +98,16 @@ unsafe extern "C" fn call<T: Scalar>(
     output: ffi::duckdb_vector,
 ) {
     watch();
-    contain(
-        // SAFETY: `set_body` has set the extra info. DuckDB flattens the vectors before the call.
-        || unsafe {
+    // SAFETY: `set_body` has set the extra info. DuckDB flattens the vectors before the call.
+    unsafe {
+        contain(info, ffi::duckdb_scalar_function_set_error, || {
             let body = &*ffi::duckdb_scalar_function_get_extra_info(info).cast::<T>();
             match ffi::duckdb_data_chunk_get_size(chunk) as usize {
                 0 => Ok(()),
                 rows => body.compute(&Arguments { chunk, rows }, output),
             }
-        },
-        // SAFETY: `info` is valid during the call, and DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_scalar_function_set_error(info, message) },
-    );
+        });
+    }
 }
 
 /// Registers a scalar function.
@@ -123,18 +121,16 @@ pub(super) unsafe fn register_scalar<const N: usize>(
     body: impl Scalar,
 ) -> Result<()> {
     // SAFETY: the session's connection is open; DuckDB copies name and types.
-    let state = unsafe {
+    unsafe {
         let mut scalar = ffi::duckdb_create_scalar_function();
         ffi::duckdb_scalar_function_set_name(scalar, c_string(name).as_ptr());
         for kind in parameters {
-            with_type(kind, |t| ffi::duckdb_scalar_function_add_parameter(scalar, t));
+            ffi::duckdb_scalar_function_add_parameter(scalar, logical_type(kind).0);
         }
-        with_type(result, |t| ffi::duckdb_scalar_function_set_return_type(scalar, t));
+        ffi::duckdb_scalar_function_set_return_type(scalar, logical_type(result).0);
         set_body(scalar, body);
         let state = ffi::duckdb_register_scalar_function(session.raw(), scalar);
         ffi::duckdb_destroy_scalar_function(&mut scalar);
-        state
-    };
-    let is_registered = state == ffi::duckdb_state_DuckDBSuccess;
-    is_registered.then_some(()).ok_or_else(|| Error::input(format!("DuckDB refused the function {name}")))
+        check_registered(state, name)
+    }
 }

@@ -16,22 +16,14 @@ use super::Session;
 use super::caller::Context;
 use super::error::internal_error;
 use super::exit::watch;
-use super::table_function::{Args, Parameter, Registered, c_string, contain, destroy, register_with};
-use super::vector::{ColumnVector, ShortTexts, Storage, storage_of, with_column_type};
+use super::owned::LogicalType;
+use super::table_function::{Args, DynamicFunction, Registered, c_string, contain, destroy, register_with};
+use super::vector::{ColumnVector, ShortTexts, Storage, logical_type_of, storage_of};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, ColumnType, Fitted, Store};
 
 /// The declaration of a parallel scan with projection pushdown.
-pub struct ScanFunction<C: 'static> {
-    /// The SQL name.
-    pub name: &'static str,
-    /// The summary that `maniac_functions` shows.
-    pub description: &'static str,
-    /// The parameters.
-    pub parameters: &'static [Parameter],
-    /// Determines the result columns from the arguments.
-    pub bind: fn(&Arc<C>, &Args) -> Result<ScanPlan>,
-}
+pub type ScanFunction<C> = DynamicFunction<C, ScanPlan>;
 
 /// A bound scan.
 pub struct ScanPlan {
@@ -197,30 +189,27 @@ pub fn register_scan<C: Context>(
 }
 
 unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
-    contain(
-        // SAFETY: DuckDB passes a valid bind info, whose extra info is the `Registered` given at
-        // registration; bind data and result columns are handed over as the API asks.
-        || unsafe {
+    // SAFETY: DuckDB passes a valid bind info, whose extra info is the `Registered` given at
+    // registration; bind data and result columns are handed over as the API asks.
+    unsafe {
+        contain(info, ffi::duckdb_bind_set_error, || {
             let registered = &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<ScanFunction<C>, C>>();
             let args = Args::take(info, registered.function.parameters);
             let plan = (registered.function.bind)(&registered.context, &args)?;
             for (name, column) in &plan.columns {
-                let name = c_string(name);
-                with_column_type(*column, |t| ffi::duckdb_bind_add_result_column(info, name.as_ptr(), t));
+                ffi::duckdb_bind_add_result_column(info, c_string(name).as_ptr(), logical_type_of(*column).0);
             }
             ffi::duckdb_bind_set_bind_data(info, Box::into_raw(Box::new(plan)).cast(), Some(destroy::<ScanPlan>));
             Ok(())
-        },
-        // SAFETY: as above; DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_bind_set_error(info, message) },
-    );
+        });
+    }
 }
 
 unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
-    contain(
-        // SAFETY: `bind` has set the bind data; DuckDB owns the init data from here on and frees it
-        // with the given destructor.
-        || unsafe {
+    // SAFETY: `bind` has set the bind data; DuckDB owns the init data from here on and frees it
+    // with the given destructor.
+    unsafe {
+        contain(info, ffi::duckdb_init_set_error, || {
             let plan = &*ffi::duckdb_init_get_bind_data(info).cast::<ScanPlan>();
             let asked: Vec<usize> = (0..ffi::duckdb_init_get_column_count(info))
                 .map(|at| usize::try_from(ffi::duckdb_init_get_column_index(info, at)).unwrap_or(usize::MAX))
@@ -232,10 +221,8 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
             let running = Box::new(Running { scan, known });
             ffi::duckdb_init_set_init_data(info, Box::into_raw(running).cast(), Some(destroy::<Running>));
             Ok(())
-        },
-        // SAFETY: as above; DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_init_set_error(info, message) },
-    );
+        });
+    }
 }
 
 unsafe extern "C" fn local_init(info: ffi::duckdb_init_info) {
@@ -247,12 +234,12 @@ unsafe extern "C" fn local_init(info: ffi::duckdb_init_info) {
 
 unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
     watch();
-    contain(
-        // SAFETY: `init` and `local_init` have set the init data and the local init data, which
-        // outlive the call. The chunk has the projected columns and capacity for
-        // `duckdb_vector_size` rows, and the types are read from the chunk itself. A producer has
-        // written all columns of the rows that it counts.
-        || unsafe {
+    // SAFETY: `init` and `local_init` have set the init data and the local init data, which
+    // outlive the call. The chunk has the projected columns and capacity for
+    // `duckdb_vector_size` rows, and the types are read from the chunk itself. A producer has
+    // written all columns of the rows that it counts.
+    unsafe {
+        contain(info, ffi::duckdb_function_set_error, || {
             let running = &*ffi::duckdb_function_get_init_data(info).cast::<Running>();
             let local = &*ffi::duckdb_function_get_local_init_data(info).cast::<Local>();
             let mut local = local.lock();
@@ -261,9 +248,7 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
             let mut columns = Vec::with_capacity(running.known.len());
             for (at, _) in running.known.iter().enumerate().filter(|(_, known)| **known) {
                 let vector = ffi::duckdb_data_chunk_get_vector(output, at as u64);
-                let mut logical = ffi::duckdb_vector_get_column_type(vector);
-                let storage = storage_of(logical);
-                ffi::duckdb_destroy_logical_type(&mut logical);
+                let storage = storage_of(LogicalType(ffi::duckdb_vector_get_column_type(vector)).0);
                 let storage = storage.ok_or_else(|| Error::input("a scan has a column of a type that it never has"))?;
                 let mut column = ColumnVector::new(vector, storage);
                 // An unwritten string slot would otherwise hold an invalid pointer.
@@ -276,8 +261,6 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
             }
             ffi::duckdb_data_chunk_set_size(output, filled as u64);
             Ok(())
-        },
-        // SAFETY: as above; DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_function_set_error(info, message) },
-    );
+        });
+    }
 }

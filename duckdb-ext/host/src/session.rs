@@ -18,6 +18,7 @@ use super::ddl_guard::{DdlGuard, GuardSlot};
 use super::error::{database_error, internal_error};
 use super::handles::{Handle, HandleRegistry};
 use super::internals::References;
+use super::owned::{Query, Statement};
 use super::{calls, exit};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::sql::{AsSql, SqlPart, sql};
@@ -334,8 +335,6 @@ fn only_value(rows: Vec<TextRow>) -> Option<String> {
     rows.into_iter().next().and_then(|row| row.into_iter().next()).flatten()
 }
 
-struct Statement(ffi::duckdb_prepared_statement);
-
 impl Statement {
     fn start(&self, sql: &str) -> Result<Query> {
         let _call = calls::enter();
@@ -351,29 +350,13 @@ impl Statement {
     }
 }
 
-impl Drop for Statement {
-    fn drop(&mut self) {
-        // SAFETY: the handle is null or owned by `self`.
-        unsafe { ffi::duckdb_destroy_prepare(&mut self.0) }
-    }
-}
-
-struct Query(ffi::duckdb_pending_result);
-
-impl Drop for Query {
-    fn drop(&mut self) {
-        // SAFETY: the handle is null or owned by `self`.
-        unsafe { ffi::duckdb_destroy_pending(&mut self.0) }
-    }
-}
-
 fn failed(sql: &str, message: &str) -> Error {
     database_error(message, &shorten(sql))
 }
 
 /// # Safety
 /// `message` is null or a text that ends with NUL.
-unsafe fn reason(message: *const c_char) -> String {
+pub(super) unsafe fn reason(message: *const c_char) -> String {
     match message.is_null() {
         true => "DuckDB gave no reason".to_string(),
         // SAFETY: guaranteed by the caller.

@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code)]
 
-use std::ffi::{CStr, CString, c_char, c_void};
+use std::ffi::{CString, c_char, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +21,7 @@ use super::any_value::values_of;
 use super::caller::{Context, hold_workers};
 use super::exit::watch;
 use super::internals::Caller;
+use super::owned::{LogicalType, take_text};
 use maniac_model::error::{Error, Result};
 pub use maniac_model::field::Field;
 use maniac_model::source::Value;
@@ -77,6 +78,18 @@ pub struct Function<C: 'static> {
     pub is_long: fn(&Arc<C>, &Args) -> bool,
     /// Executes the call.
     pub start: fn(&Arc<C>, &Args) -> Result<Rows>,
+}
+
+/// A table function whose arguments determine its columns.
+pub struct DynamicFunction<C: 'static, Bound> {
+    /// The SQL name.
+    pub name: &'static str,
+    /// The summary that `maniac_functions` shows.
+    pub description: &'static str,
+    /// The parameters.
+    pub parameters: &'static [Parameter],
+    /// Builds the scan or the query from a call's arguments.
+    pub bind: fn(&Arc<C>, &Args) -> Result<Bound>,
 }
 
 /// The longest accepted duration, a thousand years. Adding it overflows neither clocks nor
@@ -292,7 +305,17 @@ pub(super) unsafe fn register_with<F, C>(
         let mut table_function = ffi::duckdb_create_table_function();
         let text = c_string(name);
         ffi::duckdb_table_function_set_name(table_function, text.as_ptr());
-        add_parameters(table_function, parameters);
+        for parameter in parameters {
+            match *parameter {
+                Parameter::Positional(_, kind) => {
+                    ffi::duckdb_table_function_add_parameter(table_function, logical_type(kind).0);
+                }
+                Parameter::Named(name, kind) => {
+                    let name = c_string(name);
+                    ffi::duckdb_table_function_add_named_parameter(table_function, name.as_ptr(), logical_type(kind).0);
+                }
+            }
+        }
         ffi::duckdb_table_function_set_extra_info(
             table_function,
             Box::into_raw(Box::new(registered)).cast(),
@@ -301,32 +324,13 @@ pub(super) unsafe fn register_with<F, C>(
         set_callbacks(table_function);
         let state = ffi::duckdb_register_table_function(session.raw(), table_function);
         ffi::duckdb_destroy_table_function(&mut table_function);
-        match state {
-            ffi::duckdb_state_DuckDBSuccess => Ok(()),
-            _ => Err(Error::input(format!("DuckDB refused the function {name}"))),
-        }
+        check_registered(state, name)
     }
 }
 
-/// # Safety
-/// `table_function` is a valid handle that has not been registered yet.
-unsafe fn add_parameters(table_function: ffi::duckdb_table_function, parameters: &[Parameter]) {
-    for parameter in parameters {
-        // SAFETY: guaranteed by the caller; DuckDB copies names and types.
-        unsafe {
-            match parameter {
-                Parameter::Positional(_, kind) => {
-                    with_type(*kind, |t| ffi::duckdb_table_function_add_parameter(table_function, t));
-                }
-                Parameter::Named(name, kind) => {
-                    let name = c_string(name);
-                    with_type(*kind, |t| {
-                        ffi::duckdb_table_function_add_named_parameter(table_function, name.as_ptr(), t)
-                    });
-                }
-            }
-        }
-    }
+pub(super) fn check_registered(state: ffi::duckdb_state, name: &str) -> Result<()> {
+    let is_registered = state == ffi::duckdb_state_DuckDBSuccess;
+    is_registered.then_some(()).ok_or_else(|| Error::input(format!("DuckDB refused the function {name}")))
 }
 
 /// The state of one running call.
@@ -339,13 +343,12 @@ enum Call {
 unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
     // SAFETY: DuckDB passes a valid bind info, whose extra info is the `Registered` given at
     // registration; bind data and result columns are handed over as the API asks.
-    contain(
-        || unsafe {
+    unsafe {
+        contain(info, ffi::duckdb_bind_set_error, || {
             let registered = &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<Function<C>, C>>();
             let args = Args::take(info, registered.function.parameters);
             for (name, kind) in registered.function.columns {
-                let c_name = c_string(name);
-                with_type(*kind, |t| ffi::duckdb_bind_add_result_column(info, c_name.as_ptr(), t));
+                ffi::duckdb_bind_add_result_column(info, c_string(name).as_ptr(), logical_type(*kind).0);
             }
             if (registered.function.is_long)(&registered.context, &args) {
                 // If the workers cannot be parked, the call is only slower.
@@ -353,10 +356,8 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
             }
             ffi::duckdb_bind_set_bind_data(info, Box::into_raw(Box::new(args)).cast(), Some(destroy::<Args>));
             Ok(())
-        },
-        // SAFETY: as above; DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_bind_set_error(info, message) },
-    );
+        });
+    }
 }
 
 unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
@@ -371,11 +372,11 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
 
 unsafe extern "C" fn produce<C: Context>(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
     watch();
-    contain(
-        // SAFETY: registration, `bind` and `init` have set the extra info, the bind data and the
-        // init data, which outlive the call. The chunk has the columns that `bind` added and
-        // capacity for `duckdb_vector_size` rows.
-        || unsafe {
+    // SAFETY: registration, `bind` and `init` have set the extra info, the bind data and the
+    // init data, which outlive the call. The chunk has the columns that `bind` added and
+    // capacity for `duckdb_vector_size` rows.
+    unsafe {
+        contain(info, ffi::duckdb_function_set_error, || {
             let registered = &*ffi::duckdb_function_get_extra_info(info).cast::<Registered<Function<C>, C>>();
             let args = &*ffi::duckdb_function_get_bind_data(info).cast::<Args>();
             let call = &*ffi::duckdb_function_get_init_data(info).cast::<Mutex<Call>>();
@@ -406,10 +407,8 @@ unsafe extern "C" fn produce<C: Context>(info: ffi::duckdb_function_info, output
             }
             ffi::duckdb_data_chunk_set_size(output, filled as u64);
             Ok(())
-        },
-        // SAFETY: as above; DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_function_set_error(info, message) },
-    );
+        });
+    }
 }
 
 /// # Safety
@@ -462,13 +461,7 @@ pub(super) unsafe fn take_value(mut value: ffi::duckdb_value, kind: Kind) -> Fie
                 Field::Texts(texts.collect())
             }
             Kind::Text | Kind::Blob | Kind::Duration | Kind::Version => {
-                let text = ffi::duckdb_get_varchar(value);
-                let copy = match text.is_null() {
-                    true => Field::Null,
-                    false => Field::Text(CStr::from_ptr(text).to_string_lossy().into_owned()),
-                };
-                ffi::duckdb_free(text.cast());
-                copy
+                Field::optional(take_text(ffi::duckdb_get_varchar(value)))
             }
         };
         ffi::duckdb_destroy_value(&mut value);
@@ -476,9 +469,7 @@ pub(super) unsafe fn take_value(mut value: ffi::duckdb_value, kind: Kind) -> Fie
     }
 }
 
-/// # Safety
-/// `use_type` does not keep the type.
-pub(super) unsafe fn with_type(kind: Kind, use_type: impl FnOnce(ffi::duckdb_logical_type)) {
+pub(super) fn logical_type(kind: Kind) -> LogicalType {
     let id = match kind {
         Kind::Text | Kind::Texts => ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR,
         Kind::Integer => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT,
@@ -488,21 +479,22 @@ pub(super) unsafe fn with_type(kind: Kind, use_type: impl FnOnce(ffi::duckdb_log
         Kind::Blob => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB,
         Kind::Any | Kind::Duration | Kind::Version => ffi::DUCKDB_TYPE_DUCKDB_TYPE_ANY,
     };
-    // SAFETY: the type is created and destroyed here; DuckDB copies it in between.
+    // SAFETY: the guards own the new types, and a list copies the type of its items.
     unsafe {
-        let mut logical = ffi::duckdb_create_logical_type(id);
-        if kind == Kind::Texts {
-            let mut item = logical;
-            logical = ffi::duckdb_create_list_type(item);
-            ffi::duckdb_destroy_logical_type(&mut item);
-        }
-        use_type(logical);
-        ffi::duckdb_destroy_logical_type(&mut logical);
+        let logical = LogicalType(ffi::duckdb_create_logical_type(id));
+        if kind == Kind::Texts { LogicalType(ffi::duckdb_create_list_type(logical.0)) } else { logical }
     }
 }
 
 /// Runs a callback; a failure or a panic in it becomes the query's error.
-pub(super) fn contain(callback: impl FnOnce() -> Result<()>, set_error: impl FnOnce(*const c_char)) {
+///
+/// # Safety
+/// `info` is valid for `set_error`.
+pub(super) unsafe fn contain<I>(
+    info: I,
+    set_error: unsafe fn(I, *const c_char),
+    callback: impl FnOnce() -> Result<()>,
+) {
     let message = match catch_unwind(AssertUnwindSafe(callback)) {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error.kind().label(error),
@@ -515,7 +507,8 @@ pub(super) fn contain(callback: impl FnOnce() -> Result<()>, set_error: impl FnO
             maniac_base::Kind::Internal.label(format!("maniac panicked; this is a defect: {reason}"))
         }
     };
-    set_error(c_string(&message).as_ptr());
+    // SAFETY: guaranteed by the caller; DuckDB copies the message.
+    unsafe { set_error(info, c_string(&message).as_ptr()) };
 }
 
 pub(super) unsafe extern "C" fn destroy<T>(data: *mut c_void) {

@@ -2,12 +2,13 @@
 
 #![allow(unsafe_code)]
 
-use std::ffi::{CStr, CString, c_void};
+use std::ffi::c_void;
 use std::{ptr, slice};
 
 use libduckdb_sys as ffi;
 
 use super::allocation::assign_string;
+use super::owned::{LogicalType, take_text};
 use maniac_model::schema::{Cell, ColumnType};
 
 /// How a column's vector stores its values.
@@ -201,11 +202,8 @@ impl ColumnVector {
     }
 }
 
-/// Calls `use_type` with the DuckDB type of a mirror's column.
-///
-/// # Safety
-/// `use_type` does not keep the type.
-pub(super) unsafe fn with_column_type(column: ColumnType, use_type: impl FnOnce(ffi::duckdb_logical_type)) {
+/// Returns the DuckDB type of a mirror's column.
+pub(super) fn logical_type_of(column: ColumnType) -> LogicalType {
     let id = match column {
         ColumnType::Boolean => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BOOLEAN,
         ColumnType::BigInt => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT,
@@ -219,19 +217,16 @@ pub(super) unsafe fn with_column_type(column: ColumnType, use_type: impl FnOnce(
         ColumnType::Timestamp => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP,
         ColumnType::Uuid => ffi::DUCKDB_TYPE_DUCKDB_TYPE_UUID,
     };
-    // SAFETY: the type is created and destroyed here; DuckDB copies it in between. JSON is a
-    // VARCHAR with that alias.
+    // SAFETY: the guard owns the new type. JSON is a VARCHAR with that alias.
     unsafe {
-        let mut logical = match column {
+        let logical = match column {
             ColumnType::Decimal { width, scale } => ffi::duckdb_create_decimal_type(width, scale),
             _ => ffi::duckdb_create_logical_type(id),
         };
         if column == ColumnType::Json {
-            let alias = CString::from(c"JSON");
-            ffi::duckdb_logical_type_set_alias(logical, alias.as_ptr());
+            ffi::duckdb_logical_type_set_alias(logical, c"JSON".as_ptr());
         }
-        use_type(logical);
-        ffi::duckdb_destroy_logical_type(&mut logical);
+        LogicalType(logical)
     }
 }
 
@@ -253,9 +248,7 @@ pub(super) unsafe fn column_type_of(logical: ffi::duckdb_logical_type) -> Option
                 scale: ffi::duckdb_decimal_scale(logical),
             },
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => {
-                let alias = ffi::duckdb_logical_type_get_alias(logical);
-                let is_json = !alias.is_null() && CStr::from_ptr(alias) == c"JSON";
-                ffi::duckdb_free(alias.cast());
+                let is_json = take_text(ffi::duckdb_logical_type_get_alias(logical)).as_deref() == Some("JSON");
                 if is_json { ColumnType::Json } else { ColumnType::Varchar }
             }
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB => ColumnType::Blob,
