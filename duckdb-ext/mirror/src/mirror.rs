@@ -24,9 +24,10 @@ use crate::report::{Report, State};
 use crate::worker::scheduler::Health;
 
 /// The state that the user has requested for the worker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DesiredState {
     /// Apply commits.
+    #[default]
     Running,
     /// Run commands, but apply no commits.
     Paused,
@@ -80,6 +81,7 @@ pub struct Mirror {
     changed: Condvar,
 }
 
+#[derive(Default)]
 struct Inner {
     desired_state: DesiredState,
     /// A caller is waiting for this version, so commits up to it skip the batch interval.
@@ -127,14 +129,7 @@ impl Mirror {
             waker: OnceLock::new(),
             listing: Arc::default(),
             has_catalog_server: OnceLock::new(),
-            inner: Mutex::new(Inner {
-                desired_state: DesiredState::Running,
-                urgent: Version(0),
-                retry_now: false,
-                report: Report::new(),
-                commands: VecDeque::new(),
-                thread: None,
-            }),
+            inner: Mutex::new(Inner { report: Report::new(), ..Inner::default() }),
             changed: Condvar::new(),
         }
     }

@@ -21,9 +21,10 @@ use crate::load::copy::CopyProgress;
 use crate::load::stats::WriteStats;
 
 /// The state of a mirror. The variant names are visible in SQL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum State {
     /// The mirror is being attached, which may include its initial load.
+    #[default]
     Copying,
     /// The mirror keeps up with its source.
     Streaming,
@@ -57,7 +58,7 @@ pub struct Retry {
 }
 
 /// A snapshot of a mirror's status. Counters start when the mirror is attached.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Report {
     /// The worker's state. Users see [`Report::visible_state`].
     pub state: State,
@@ -105,7 +106,7 @@ pub struct Report {
     /// The kind of `last_error`.
     pub last_error_kind: Option<Kind>,
     /// When `last_error` was set, or else when the mirror was attached.
-    last_error_at: Instant,
+    last_error_at: Option<Instant>,
     /// True while the lake's catalog is silent or locked.
     is_catalog_failing: bool,
     /// The number of attempts to advance, including those that found no commits.
@@ -134,42 +135,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(10);
 
 impl Report {
     pub(crate) fn new() -> Report {
-        Report {
-            state: State::Copying,
-            applied: Version(0),
-            complete: Version(0),
-            applied_time_ms: 0,
-            transactions: 0,
-            rows: 0,
-            batches: 0,
-            widened: 0,
-            altered_columns: Vec::new(),
-            table_changes: 0,
-            views: Vec::new(),
-            maintained_views: Vec::new(),
-            rounded: 0,
-            rejected: 0,
-            failed: 0,
-            stopped: Vec::new(),
-            mappings: Mappings::default(),
-            lineage: Arc::default(),
-            repaired: 0,
-            errors: 0,
-            last_error: None,
-            last_error_kind: None,
-            last_error_at: Instant::now(),
-            is_catalog_failing: false,
-            retry: None,
-            stuck: None,
-            copying: None,
-            maintained_ms: None,
-            maintenance_retry_ms: None,
-            is_iceberg_failing: false,
-            direct_writes: None,
-            attempts: 0,
-            failed_attempt: 0,
-            recent: VecDeque::new(),
-        }
+        Report { last_error_at: Some(Instant::now()), ..Report::default() }
     }
 
     pub(crate) fn begin_attempt(&mut self) {
@@ -205,7 +171,7 @@ impl Report {
     pub(crate) fn set_last_error(&mut self, error: &Error) {
         self.last_error = Some(error.to_string());
         self.last_error_kind = Some(error.kind());
-        self.last_error_at = Instant::now();
+        self.last_error_at = Some(Instant::now());
     }
 
     /// Adds the findings about the lake's catalog, which a blocked worker cannot report itself.
@@ -214,7 +180,7 @@ impl Report {
         const CONSEQUENCE: Duration = Duration::from_secs(1);
         self.errors += catalog.disconnects;
         self.is_catalog_failing = catalog.problem.is_some();
-        let disconnect = catalog.last_disconnect.filter(|(at, _)| *at + CONSEQUENCE > self.last_error_at);
+        let disconnect = catalog.last_disconnect.filter(|(at, _)| Some(*at + CONSEQUENCE) > self.last_error_at);
         if let Some(message) = catalog.problem.or(disconnect.map(|(_, reason)| reason))
             && !self.has_given_up()
         {

@@ -32,6 +32,11 @@ impl Connection {
         self.continuity.as_ref().map(|continuity| work(&mut continuity.lock()))
     }
 
+    /// Returns true if `name` is a table, and not a view, in the mirror's schema.
+    pub fn has_table(&self, name: &str) -> bool {
+        self.target.columns(&self.session, name).is_some()
+    }
+
     /// Checks that a lake still has the mirror's commits. Call it between transactions.
     ///
     /// # Errors

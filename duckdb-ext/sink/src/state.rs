@@ -526,14 +526,7 @@ pub fn read_tables(session: &Session, target: &Target) -> Result<Tables> {
         if tables.last().is_none_or(|table| table.source != *source) {
             let (source, name) = (source.clone(), name.clone());
             let key_is_rowid = rowid == "true";
-            tables.push(MirrorTable {
-                source,
-                name,
-                columns: Vec::new(),
-                key: Vec::new(),
-                key_is_rowid,
-                projection: None,
-            });
+            tables.push(MirrorTable { source, name, key_is_rowid, ..MirrorTable::default() });
             keys.push(Vec::new());
         }
         let (Some(table), Some(keys)) = (tables.last_mut(), keys.last_mut()) else { continue };

@@ -74,14 +74,8 @@ impl Commits for LocalCommits {
 }
 
 pub struct LocalBacklog {
-    source: LocalSource,
-    backlog: maniac_history::Backlog,
-}
-
-impl LocalBacklog {
-    pub fn new(source: LocalSource, backlog: maniac_history::Backlog) -> LocalBacklog {
-        LocalBacklog { source, backlog }
-    }
+    pub source: LocalSource,
+    pub backlog: maniac_history::Backlog,
 }
 
 impl Backlog for LocalBacklog {

@@ -14,4 +14,4 @@ pub mod tenants;
 
 pub use follow::{follow, store_of};
 pub use local::open;
-pub use store::{LocalSource, Rows, branch_of, branches, follower, fsck, open_store_of, remote, store_name, tags};
+pub use store::{LocalSource, Rows, StoreRelation, branch_of, follower, fsck, open_store_of, relation, store_name};

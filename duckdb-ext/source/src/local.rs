@@ -133,7 +133,7 @@ impl Source for LocalSource {
 
     fn backlog(&self, after: Version) -> Result<Option<Box<dyn Backlog>>> {
         let backlog = self.stream().backlog(after).map_err(|error| self.of_history(error))?;
-        Ok(backlog.map(|backlog| -> Box<dyn Backlog> { Box::new(LocalBacklog::new(self.clone(), backlog)) }))
+        Ok(backlog.map(|backlog| -> Box<dyn Backlog> { Box::new(LocalBacklog { source: self.clone(), backlog }) }))
     }
 
     fn tables(&self, at: Version) -> Result<Vec<SourceTable>> {

@@ -131,21 +131,15 @@ pub fn open_store_of(source: &dyn Source) -> Option<Arc<Store>> {
     (source as &dyn Any).downcast_ref().map(LocalSource::store)
 }
 
-/// Returns the rows of `maniac_branches`.
-///
-/// # Errors
-/// Fails if the store cannot be opened or read.
-pub fn branches(location: &str, keyfile: Option<&str>) -> Result<Rows> {
-    let rows = relations::branches(&open_store(location, keyfile)?).map_err(with_its_kind)?;
-    Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
-}
+/// Reads a relation that describes a whole store.
+pub type StoreRelation = fn(&Arc<Store>) -> std::result::Result<relations::Rows, HistoryError>;
 
-/// Returns the rows of `maniac_remote`.
+/// Returns the rows of a relation such as `maniac_branches`.
 ///
 /// # Errors
 /// Fails if the store cannot be opened or read.
-pub fn remote(location: &str, keyfile: Option<&str>) -> Result<Rows> {
-    let rows = relations::remote(&open_store(location, keyfile)?).map_err(with_its_kind)?;
+pub fn relation(location: &str, keyfile: Option<&str>, read: StoreRelation) -> Result<Rows> {
+    let rows = read(&open_store(location, keyfile)?).map_err(with_its_kind)?;
     Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
 }
 
@@ -155,15 +149,6 @@ pub fn remote(location: &str, keyfile: Option<&str>) -> Result<Rows> {
 /// Fails if the store cannot be opened or read.
 pub fn follower(location: &str, keyfile: Option<&str>) -> Result<Rows> {
     let rows = maniac_follow::follower(&open_store(location, keyfile)?).map_err(of_follower)?;
-    Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
-}
-
-/// Returns the rows of `maniac_tags`.
-///
-/// # Errors
-/// Fails if the store cannot be opened or read.
-pub fn tags(location: &str, keyfile: Option<&str>) -> Result<Rows> {
-    let rows = relations::tags(&open_store(location, keyfile)?).map_err(with_its_kind)?;
     Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
 }
 
@@ -211,16 +196,10 @@ fn open_store(location: &str, keyfile: Option<&str>) -> Result<Arc<Store>> {
     if maniac_remote::is_url(location) {
         return maniac_remote::replica(location, &key).map_err(|error| Error::with_kind(error.kind(), error));
     }
-    let opened = Store::open_with(Path::new(location), maniac_remote::open_options(), &key);
-    opened
-        .and_then(|store| {
-            store
-                .cluster_node()
-                .check_confirmed()
-                .and_then(|()| store.cluster_node().wait_for_pending())
-                .map(|()| store)
-        })
-        .map_err(not_opened)
+    let store = Store::open_with(Path::new(location), maniac_remote::open_options(), &key).map_err(not_opened)?;
+    store.cluster_node().check_confirmed().map_err(not_opened)?;
+    store.cluster_node().wait_for_pending().map_err(not_opened)?;
+    Ok(store)
 }
 
 /// Returns true for the location of a bucket or a cluster.

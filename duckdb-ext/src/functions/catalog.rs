@@ -10,9 +10,9 @@ use super::{
 };
 use crate::instance::Instance;
 use maniac_host::{
-    ConstantFunction, Function, Kind, Parameter, QueryFunction, ScanFunction, Session, bind_hold, register,
-    register_constant, register_filter, register_lookup, register_number, register_query, register_range_check,
-    register_row_filter, register_scan, register_texts,
+    ConstantFunction, Function, Kind, LookupFunction, Parameter, QueryFunction, ScanFunction, Session, bind_hold,
+    register, register_constant, register_filter, register_lookup, register_number, register_query,
+    register_range_check, register_row_filter, register_scan, register_texts,
 };
 use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::READ_FILTER;
@@ -32,16 +32,9 @@ static VERSION: ConstantFunction = ConstantFunction {
     value: env!("CARGO_PKG_VERSION"),
 };
 
-static FUNCTIONS: Function<Instance> = Function {
-    name: relations::FUNCTIONS.name,
-    description: relations::FUNCTIONS.description,
-    parameters: &[],
-    columns: &history::columns::<{ relations::FUNCTIONS.columns.len() }>(&relations::FUNCTIONS, &[]),
-    is_long: |_, _| false,
-    start: |_, _| {
-        Ok(Box::new(relations::functions(describe_all()).map(|row| row.map(history::fields).map_err(Error::source))))
-    },
-};
+static FUNCTIONS: Function<Instance> = history::relation_function!(relations::FUNCTIONS, &[], |_, _| {
+    Ok(Box::new(relations::functions(describe_all()).map(|row| row.map(history::fields).map_err(Error::source))))
+});
 
 static TABLES: &[&Function<Instance>] = &[
     &attach::ATTACH,
@@ -90,6 +83,7 @@ static TABLES: &[&Function<Instance>] = &[
 static SCANS: &[&ScanFunction<Instance>] = &[&scan::SCAN, &copy::COPY, &rows::ROWS, &tiers::PROBING, &HOLD];
 static QUERIES: &[&QueryFunction<Instance>] =
     &[&time_travel::QUERY_AT, &branches::BRANCH_DIFF, &branches::ALL_BRANCHES];
+static LOOKUPS: &[&LookupFunction<Instance>] = &[&time_travel::AT, &time_travel::AT_OR_BEFORE];
 
 /// Registers every function of the extension.
 pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
@@ -97,8 +91,7 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     SCANS.iter().try_for_each(|function| register_scan(session, function, instance))?;
     QUERIES.iter().try_for_each(|function| register_query(session, function, instance))?;
     register_constant(session, &VERSION)?;
-    register_lookup(session, &time_travel::AT, instance)?;
-    register_lookup(session, &time_travel::AT_OR_BEFORE, instance)?;
+    LOOKUPS.iter().try_for_each(|function| register_lookup(session, function, instance))?;
     register_number(session, &AVERAGE)?;
     register_range_check(session, maniac_translate::RANGE_CHECK)?;
     register_texts(session)?;
@@ -116,15 +109,8 @@ fn describe_all() -> Vec<FunctionInfo> {
     let scans = SCANS.iter().map(|scan| describe_table(scan.name, scan.description, scan.parameters));
     let queries = QUERIES.iter().map(|query| describe_table(query.name, query.description, query.parameters));
     let scalar = |name, description, parameters| FunctionInfo { name, description, parameters, ..Default::default() };
-    let scalars = [
-        scalar(VERSION.name, VERSION.description, Vec::new()),
-        scalar(time_travel::AT.name, time_travel::AT.description, time_travel::AT.parameters.map(String::from).into()),
-        scalar(
-            time_travel::AT_OR_BEFORE.name,
-            time_travel::AT_OR_BEFORE.description,
-            time_travel::AT_OR_BEFORE.parameters.map(String::from).into(),
-        ),
-    ];
+    let lookups = LOOKUPS.iter().map(|at| scalar(at.name, at.description, at.parameters.map(String::from).into()));
+    let scalars = [scalar(VERSION.name, VERSION.description, Vec::new())].into_iter().chain(lookups);
     tables.chain(scans).chain(queries).chain(scalars).filter(|function| !function.name.starts_with('_')).collect()
 }
 

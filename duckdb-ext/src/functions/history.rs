@@ -15,7 +15,7 @@ use maniac_mirror::AlteredColumn;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::ColumnType;
 use maniac_model::source::Source;
-use maniac_source::LocalSource;
+use maniac_source::{LocalSource, StoreRelation};
 
 const STORE: Parameter = Parameter::Positional("store", Kind::Text);
 const FROM_VERSION: Parameter = Parameter::Named("from_version", Kind::Version);
@@ -23,23 +23,31 @@ const TO_VERSION: Parameter = Parameter::Named("to_version", Kind::Version);
 const BRANCH: Parameter = Parameter::Named("branch", Kind::Text);
 const KEYFILE: Parameter = Parameter::Named("keyfile", Kind::Text);
 
-pub static CHANGES: Function<Instance> = Function {
-    name: relations::CHANGES.name,
-    description: relations::CHANGES.description,
-    parameters: &[STORE, FROM_VERSION, TO_VERSION, BRANCH, KEYFILE],
-    columns: &columns::<{ relations::CHANGES.columns.len() }>(&relations::CHANGES, &[]),
-    is_long: |_, _| false,
-    start: |instance, args| {
+/// Declares a function that has the name, the description and the columns of a shared relation.
+macro_rules! relation_function {
+    ($relation:expr, $parameters:expr, $start:expr) => {
+        Function {
+            name: $relation.name,
+            description: $relation.description,
+            parameters: $parameters,
+            columns: &$crate::functions::history::columns::<{ $relation.columns.len() }>(&$relation, &[]),
+            is_long: |_, _| false,
+            start: $start,
+        }
+    };
+}
+pub(super) use relation_function;
+
+pub static CHANGES: Function<Instance> =
+    relation_function!(relations::CHANGES, &[STORE, FROM_VERSION, TO_VERSION, BRANCH, KEYFILE], |instance, args| {
         let [from, to] = ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
         let of = ChangesOf { from, to, ..ChangesOf::default() };
         read(instance, args, |store, branch| relations::changes(store, branch, of))
-    },
-};
+    });
 
-pub static EVENTS: Function<Instance> = Function {
-    name: relations::EVENTS.name,
-    description: relations::EVENTS.description,
-    parameters: &[
+pub static EVENTS: Function<Instance> = relation_function!(
+    relations::EVENTS,
+    &[
         STORE,
         FROM_VERSION,
         TO_VERSION,
@@ -49,24 +57,19 @@ pub static EVENTS: Function<Instance> = Function {
         Parameter::Named("snapshot", Kind::Text),
         KEYFILE,
     ],
-    columns: &columns::<{ relations::EVENTS.columns.len() }>(&relations::EVENTS, &[]),
-    is_long: |_, _| false,
-    start: |instance, args| {
+    |instance, args| {
         let [from, to] = ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
         let [name, tables, snapshot] = ["name", "tables", "snapshot"].map(|name| args.text(name));
         read(instance, args, |store, branch| {
             relations::events(&Stream::new(store, branch), EventsOf { from, to, name, tables, snapshot })
         })
-    },
-};
+    }
+);
 
-pub static DIFF: Function<Instance> = Function {
-    name: relations::DIFF.name,
-    description: relations::DIFF.description,
-    parameters: &[STORE, FROM_VERSION, TO_VERSION, Parameter::Named("table_name", Kind::Text), BRANCH, KEYFILE],
-    columns: &columns::<{ relations::DIFF.columns.len() }>(&relations::DIFF, &[]),
-    is_long: |_, _| false,
-    start: |instance, args| {
+pub static DIFF: Function<Instance> = relation_function!(
+    relations::DIFF,
+    &[STORE, FROM_VERSION, TO_VERSION, Parameter::Named("table_name", Kind::Text), BRANCH, KEYFILE],
+    |instance, args| {
         let Some(from) = args.text("from_version").map(Point::Text) else {
             return Err(Error::input("from_version is required: give a branch, version, time or tag"));
         };
@@ -78,75 +81,41 @@ pub static DIFF: Function<Instance> = Function {
             };
             relations::diff(&from.snapshot(store, branch)?, &to.snapshot(store, branch)?, table)
         })
-    },
-};
+    }
+);
 
-pub static LOG: Function<Instance> = Function {
-    name: relations::LOG.name,
-    description: relations::LOG.description,
-    parameters: &[STORE, BRANCH, KEYFILE],
-    columns: &columns::<{ relations::LOG.columns.len() }>(&relations::LOG, &[]),
-    is_long: |_, _| false,
-    start: |instance, args| read(instance, args, |store, branch| relations::log(store, branch, (None, None))),
-};
+pub static LOG: Function<Instance> = relation_function!(relations::LOG, &[STORE, BRANCH, KEYFILE], |instance, args| {
+    read(instance, args, |store, branch| relations::log(store, branch, (None, None)))
+});
 
-pub static BRANCHES: Function<Instance> = Function {
-    name: relations::BRANCHES.name,
-    description: relations::BRANCHES.description,
-    parameters: &[STORE, KEYFILE],
-    columns: &columns::<{ relations::BRANCHES.columns.len() }>(&relations::BRANCHES, &[]),
-    is_long: |_, _| false,
-    start: |instance, args| read_store(instance, args, maniac_source::branches),
-};
+pub static BRANCHES: Function<Instance> =
+    relation_function!(relations::BRANCHES, &[STORE, KEYFILE], |instance, args| {
+        read_relation(instance, args, relations::branches)
+    });
 
-pub static TAGS: Function<Instance> = Function {
-    name: relations::TAGS.name,
-    description: relations::TAGS.description,
-    parameters: &[STORE, KEYFILE],
-    columns: &columns::<{ relations::TAGS.columns.len() }>(&relations::TAGS, &[]),
-    is_long: |_, _| false,
-    start: |instance, args| read_store(instance, args, maniac_source::tags),
-};
+pub static TAGS: Function<Instance> = relation_function!(relations::TAGS, &[STORE, KEYFILE], |instance, args| {
+    read_relation(instance, args, relations::tags)
+});
 
-pub static FSCK: Function<Instance> = Function {
-    name: relations::FSCK.name,
-    description: relations::FSCK.description,
-    parameters: &[STORE, KEYFILE],
-    columns: &columns::<{ relations::FSCK.columns.len() }>(&relations::FSCK, &[]),
-    is_long: |_, _| false,
-    start: |instance, args| read_store(instance, args, maniac_source::fsck),
-};
+pub static FSCK: Function<Instance> = relation_function!(relations::FSCK, &[STORE, KEYFILE], |instance, args| {
+    read_store(instance, args, maniac_source::fsck)
+});
 
-pub static REMOTE: Function<Instance> = Function {
-    name: relations::REMOTE.name,
-    description: relations::REMOTE.description,
-    parameters: &[STORE, KEYFILE],
-    columns: &columns::<{ relations::REMOTE.columns.len() }>(&relations::REMOTE, &[]),
-    is_long: |_, _| false,
-    start: |instance, args| read_store(instance, args, maniac_source::remote),
-};
+pub static REMOTE: Function<Instance> = relation_function!(relations::REMOTE, &[STORE, KEYFILE], |instance, args| {
+    read_relation(instance, args, relations::remote)
+});
 
-pub static FOLLOWER: Function<Instance> = Function {
-    name: maniac_follow::FOLLOWER.name,
-    description: maniac_follow::FOLLOWER.description,
-    parameters: &[STORE, KEYFILE],
-    columns: &columns::<{ maniac_follow::FOLLOWER.columns.len() }>(&maniac_follow::FOLLOWER, &[]),
-    is_long: |_, _| false,
-    start: |instance, args| read_store(instance, args, maniac_source::follower),
-};
+pub static FOLLOWER: Function<Instance> =
+    relation_function!(maniac_follow::FOLLOWER, &[STORE, KEYFILE], |instance, args| {
+        read_store(instance, args, maniac_source::follower)
+    });
 
-pub static ABOUT: Function<Instance> = Function {
-    name: relations::STORE.name,
-    description: relations::STORE.description,
-    parameters: &[STORE, BRANCH, KEYFILE],
-    columns: &columns::<{ relations::STORE.columns.len() }>(&relations::STORE, &[]),
-    is_long: |_, _| false,
-    start: |instance, args| {
+pub static ABOUT: Function<Instance> =
+    relation_function!(relations::STORE, &[STORE, BRANCH, KEYFILE], |instance, args| {
         let StoreArgs { location, branch, keyfile } = StoreArgs::resolve(instance, args)?;
         let source = LocalSource::open(&location, &branch, keyfile.as_deref())?;
         source.read(|store, branch| relations::store(store, branch, store.branch_head(branch)?)).map(rows)
-    },
-};
+    });
 
 /// The columns of `maniac_tables` that exist only in DuckDB.
 const MIRRORED: [(&str, Kind); 4] =
@@ -208,10 +177,14 @@ fn source_of(instance: &Instance, args: &Args) -> Result<LocalSource> {
 fn read_store(
     instance: &Instance,
     args: &Args,
-    read: fn(&str, Option<&str>) -> Result<maniac_source::Rows>,
+    read: impl FnOnce(&str, Option<&str>) -> Result<maniac_source::Rows>,
 ) -> Result<Rows> {
     let store = StoreArgs::resolve(instance, args)?;
     read(&store.location, store.keyfile.as_deref()).map(rows)
+}
+
+fn read_relation(instance: &Instance, args: &Args, read: StoreRelation) -> Result<Rows> {
+    read_store(instance, args, |location, keyfile| maniac_source::relation(location, keyfile, read))
 }
 
 /// Reads a relation of the branch that the call names.

@@ -27,7 +27,7 @@ fn rows(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let start = move |projection: &[usize]| -> Result<Box<dyn Scan>> {
         let job = job()?;
         match job.table.scanned() == bound {
-            true => Ok(Box::new(BatchScan { job, projection: projection.to_vec() })),
+            true => Ok(Box::new(BatchScan { job, projection: projection.to_vec(), next: 0 })),
             false => Err(Error::input(format!(
                 "the columns of table {} have changed since the statement was prepared",
                 job.table.name
@@ -37,9 +37,11 @@ fn rows(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     Ok(ScanPlan { columns, start: Box::new(start) })
 }
 
+#[derive(Clone)]
 struct BatchScan {
     job: Arc<RowsJob>,
     projection: Vec<usize>,
+    next: usize,
 }
 
 impl Scan for BatchScan {
@@ -49,17 +51,11 @@ impl Scan for BatchScan {
     }
 
     fn producer(&self) -> Box<dyn Producer> {
-        Box::new(BatchProducer { job: self.job.clone(), projection: self.projection.clone(), next: 0 })
+        Box::new(self.clone())
     }
 }
 
-struct BatchProducer {
-    job: Arc<RowsJob>,
-    projection: Vec<usize>,
-    next: usize,
-}
-
-impl Producer for BatchProducer {
+impl Producer for BatchScan {
     fn fill(&mut self, limit: usize, out: &mut Columns) -> Result<usize> {
         let RowsJob { table, rows } = &*self.job;
         let rows = &rows[self.next..(self.next + limit).min(rows.len())];

@@ -71,7 +71,7 @@ impl MirrorColumn {
 const ARROW: &str = " -> ";
 
 /// A source table and its representation in the mirror.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct MirrorTable {
     /// The name in the source.
     pub source: String,

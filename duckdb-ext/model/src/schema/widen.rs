@@ -22,7 +22,7 @@ use crate::source::BorrowedValue as Value;
 const BIGINT_DIGITS: u32 = 19;
 
 /// Statistics of a column's values, from which its next type is chosen.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ValueProfile {
     family: Family,
     rounded: Option<u32>,
@@ -39,12 +39,13 @@ pub struct ValueProfile {
     scale: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Family {
     /// Numeric types, and time types, whose values may all be numbers.
     Numbers,
     /// DATE, which widens to TIMESTAMP if possible, and otherwise like a number.
     Dates,
+    #[default]
     None,
 }
 
@@ -59,17 +60,7 @@ impl ValueProfile {
             T::Date => Family::Dates,
             _ => Family::None,
         };
-        ValueProfile {
-            family,
-            rounded,
-            strangers: false,
-            untimely: false,
-            max: 0,
-            fractions: false,
-            infinite: false,
-            whole: 0,
-            scale: 0,
-        }
+        ValueProfile { family, rounded, ..ValueProfile::default() }
     }
 
     /// Returns true if further values cannot change the result.

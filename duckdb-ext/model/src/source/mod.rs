@@ -112,7 +112,7 @@ pub struct TableChange {
 }
 
 /// A committed transaction of the branch, or several squashed into one.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Commit {
     /// The version of the last transaction.
     pub version: Version,
@@ -137,17 +137,7 @@ pub struct Commit {
 impl Commit {
     /// Returns a commit without changes.
     pub fn empty(version: Version, time_ms: i64) -> Commit {
-        Commit {
-            version,
-            first: version,
-            transactions: 1,
-            time_ms,
-            schema: None,
-            unreadable: None,
-            tables: Vec::new(),
-            unkeyed: Vec::new(),
-            left_out: Vec::new(),
-        }
+        Commit { version, first: version, transactions: 1, time_ms, ..Commit::default() }
     }
 
     /// Returns the changed tables that must be reloaded, because `tables` lacks their changes.

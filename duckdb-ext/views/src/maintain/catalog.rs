@@ -7,7 +7,7 @@ use maniac_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::VIEWS_TABLE;
 use maniac_model::sql::{Joined, Sql, literal, sql};
-use maniac_sink::{Connection, RowWriter, Target, state};
+use maniac_sink::{RowWriter, Target, state};
 
 /// A row of the table of definitions.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -39,12 +39,6 @@ pub struct StoredStep {
 
 const COLUMNS: &str = "place BIGINT, view_name VARCHAR, query VARCHAR, kept_in VARCHAR, refresh_s BIGINT, \
                        stopped VARCHAR, is_deferred BOOLEAN, version BIGINT, steps VARCHAR";
-
-/// Returns true if the mirror has the table of view definitions.
-pub fn has_catalog(connection: &Connection) -> bool {
-    let Connection { session, target, .. } = connection;
-    target.columns(session, VIEWS_TABLE).is_some()
-}
 
 pub fn create(session: &Session, target: &Target) -> Result<()> {
     session.run(&sql!("CREATE TABLE IF NOT EXISTS {} ({COLUMNS})", target.table(VIEWS_TABLE))).map(drop)

@@ -15,7 +15,7 @@ use crate::plan::step_plan::Class;
 use crate::plan::view_plan::ViewPlan;
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::Tables;
+use maniac_model::schema::{Tables, VIEWS_TABLE};
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_sink::{Connection, RowWriter, Target};
 
@@ -106,7 +106,7 @@ impl MaterializedViews {
     /// # Errors
     /// Fails if the table of view definitions cannot be created.
     pub fn add(&mut self, writer: &mut dyn RowWriter, request: &ViewRequest<'_>, plan: ViewPlan) -> Result<()> {
-        if !catalog::has_catalog(writer.connection()) {
+        if !writer.connection().has_table(VIEWS_TABLE) {
             let Connection { session, target, .. } = writer.connection();
             catalog::create(session, target)?;
         }

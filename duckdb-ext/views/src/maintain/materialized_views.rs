@@ -195,7 +195,7 @@ impl MaterializedViews {
     /// # Errors
     /// Fails if a statement fails.
     pub fn before_write(&mut self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<()> {
-        let keys = keys(changes, &|net| !matches!(net, Net::Insert(_)));
+        let keys = changes.keys(|net| !matches!(net, Net::Insert(_)));
         if keys.is_empty() || !self.has_dependents(&table.name) {
             return Ok(());
         }
@@ -211,7 +211,7 @@ impl MaterializedViews {
             return Ok(());
         }
         let has_removed = changes.deleted() > 0;
-        let keys = keys(changes, &|net| !matches!(net, Net::Delete));
+        let keys = changes.keys(|net| !matches!(net, Net::Delete));
         if !keys.is_empty() && self.has_dependents(&table.name) {
             capture_rows(connection, table, &keys, 1, !has_removed)?;
         }
@@ -519,7 +519,7 @@ impl MaterializedViews {
     pub fn replace(&mut self, writer: &mut dyn RowWriter, other: &MaterializedViews) -> Result<()> {
         self.clear(writer)?;
         *self = other.clone();
-        if !catalog::has_catalog(writer.connection()) {
+        if !writer.connection().has_table(VIEWS_TABLE) {
             self.create_catalog(writer)?;
         }
         self.clear(writer)?;
@@ -558,11 +558,6 @@ fn project_delta(Connection { session, target, .. }: &Connection, name: &str, pl
         }
     }
     session.run(&plan.complete_delta(&target.table(name), affected.as_ref())).map(|_| true)
-}
-
-/// Returns the keys of the changes for which `of` is true.
-fn keys<'c>(changes: &'c NetTable, of: &dyn Fn(&Net) -> bool) -> Vec<&'c [Value]> {
-    changes.changes.iter().filter(|(_, net)| of(net)).map(|(key, _)| key.as_slice()).collect()
 }
 
 /// Appends the current rows with the given keys to `DELTA`.

@@ -222,8 +222,8 @@ impl View {
     /// Returns false if a user has dropped or replaced the view or its backing table.
     pub fn is_intact(&self, connection: &Connection) -> bool {
         let Connection { session, target, .. } = connection;
-        self.tables().iter().all(|table| is_table(connection, table))
-            && (self.backing_table == self.name || !is_table(connection, &self.name))
+        self.tables().iter().all(|table| connection.has_table(table))
+            && (self.backing_table == self.name || !connection.has_table(&self.name))
             && session.bind(&sql!("FROM {}", target.table(&self.name))).is_ok()
     }
 
@@ -234,12 +234,12 @@ impl View {
         }
         let steps = self.stored_steps.iter().rev().map(|step| (&step.name, &step.table));
         for (name, table) in steps.chain([(&self.name, &self.backing_table)]) {
-            if is_table(writer.connection(), table) {
+            if writer.connection().has_table(table) {
                 writer.drop_table(table, true)?;
             }
             let connection @ Connection { session, target, .. } = writer.connection();
             // If a user has replaced the view with a table, that table stays. DROP VIEW would fail.
-            if table != name && !is_table(connection, name) {
+            if table != name && !connection.has_table(name) {
                 session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(name)))?;
             }
         }
@@ -350,10 +350,4 @@ fn stored_steps(plan: &ViewPlan, target: &Target) -> Vec<StoredStep> {
             query: step.query.clone(),
         })
         .collect()
-}
-
-/// Returns true if `name` is a table, and not a view, in the mirror's schema.
-fn is_table(connection: &Connection, name: &str) -> bool {
-    let Connection { session, target, .. } = connection;
-    target.columns(session, name).is_some()
 }

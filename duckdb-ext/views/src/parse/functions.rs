@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 
 use super::error::{PlanError, PlanResult};
 use super::executor::Executor;
-use super::tree::{arguments, columns, items, text};
+use super::tree::{arguments, children, columns, items, text};
 use maniac_host::Session;
 use maniac_model::error::Result;
 use maniac_model::sql::Sql;
@@ -115,26 +115,15 @@ pub fn check_functions(functions: &Functions, is_column: &dyn Fn(&str) -> bool, 
         _ => Ok(()),
     };
     calls(tree).try_for_each(|call| refuse(text(call, "function_name"), call))?;
-    let mut outcome = Ok(());
-    columns(tree, &mut |node| {
-        if let [name] = items(node, "column_names")
-            && let Some(name) = name
-                .as_str()
-                .filter(|name| KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str()) && !is_column(name))
-            && outcome.is_ok()
-        {
-            outcome = refuse(name, node);
-        }
-    });
-    outcome
+    let is_function = |name: &str| KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str()) && !is_column(name);
+    columns(tree).into_iter().try_for_each(|node| match items(node, "column_names") {
+        [Json::String(name)] if is_function(name) => refuse(name, node),
+        _ => Ok(()),
+    })
 }
 
 /// Returns all function calls in a tree.
 pub fn calls(tree: &Json) -> Box<dyn Iterator<Item = &Json> + '_> {
     let own = (text(tree, "class") == "FUNCTION").then_some(tree);
-    match tree {
-        Json::Array(items) => Box::new(items.iter().flat_map(calls)),
-        Json::Object(fields) => Box::new(own.into_iter().chain(fields.values().flat_map(calls))),
-        _ => Box::new(std::iter::empty()),
-    }
+    Box::new(own.into_iter().chain(children(tree).flat_map(calls)))
 }

@@ -54,9 +54,7 @@ impl<'f> Scope<'f> {
 
     /// Returns the sources of the columns in an expression that `check` has qualified.
     pub fn sources_of(&self, tree: &Json) -> Vec<usize> {
-        let mut found = Vec::new();
-        columns(tree, &mut |column| found.extend(qualifier(column).and_then(|alias| self.named(alias))));
-        found
+        columns(tree).into_iter().filter_map(|column| self.named(qualifier(column)?)).collect()
     }
 
     /// Returns the source that an expression reads, if it reads exactly one.
@@ -168,7 +166,7 @@ impl<'f> Scope<'f> {
         let (Some(mut lambda), Some(given)) = (lambda, index.and_then(|index| argument_mut(call, index))) else {
             return Ok(());
         };
-        columns(&lambda["lhs"], &mut |parameter| context.parameters.extend(names_of(parameter)));
+        context.parameters.extend(columns(&lambda["lhs"]).into_iter().flat_map(names_of));
         self.check_part(&mut lambda["expr"], &context)?;
         // The parameter would shadow the table alias that now qualifies a column.
         let read = self.sources_of(&lambda["expr"]);

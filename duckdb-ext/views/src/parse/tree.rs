@@ -17,6 +17,11 @@ pub fn items<'t>(node: &'t Json, field: &str) -> &'t [Json] {
     node.get(field).and_then(Json::as_array).map_or(&[], Vec::as_slice)
 }
 
+/// Returns the items of an array, or the values of an object.
+pub fn children(tree: &Json) -> impl Iterator<Item = &Json> {
+    tree.as_array().into_iter().flatten().chain(tree.as_object().into_iter().flat_map(|fields| fields.values()))
+}
+
 /// Returns the arguments of a function call.
 pub fn arguments(node: &Json) -> Vec<&Json> {
     match node.get("children").and_then(Json::as_array) {
@@ -76,13 +81,7 @@ pub fn has_unnamed_field(call: &Json) -> bool {
 
 /// Returns the aliases of all expressions in a tree.
 pub fn aliases(tree: &Json) -> Vec<&str> {
-    match tree {
-        Json::Array(items) => items.iter().flat_map(aliases).collect(),
-        Json::Object(fields) => {
-            fields.values().flat_map(aliases).chain(fields.get("alias").and_then(Json::as_str)).collect()
-        }
-        _ => Vec::new(),
-    }
+    children(tree).flat_map(aliases).chain(tree.get("alias").and_then(Json::as_str)).collect()
 }
 
 /// Builds a column reference.
@@ -96,16 +95,9 @@ pub fn qualifier(column: &Json) -> Option<&str> {
     first.as_str()
 }
 
-/// Calls `each` for every column reference in a tree.
-pub fn columns<'t>(tree: &'t Json, each: &mut dyn FnMut(&'t Json)) {
-    if text(tree, "class") == "COLUMN_REF" {
-        return each(tree);
-    }
-    match tree {
-        Json::Array(items) => items.iter().for_each(|item| columns(item, each)),
-        Json::Object(fields) => fields.values().for_each(|field| columns(field, each)),
-        _ => {}
-    }
+/// Returns the column references in a tree.
+pub fn columns(tree: &Json) -> Vec<&Json> {
+    if text(tree, "class") == "COLUMN_REF" { vec![tree] } else { children(tree).flat_map(columns).collect() }
 }
 
 /// Removes source offsets and the top-level alias, so that equal expressions compare equal.
@@ -165,12 +157,7 @@ pub fn has_table_function(tree: &Json) -> bool {
 }
 
 fn has_node(tree: &Json, field: &str, value: &str) -> bool {
-    let has_it = |child| has_node(child, field, value);
-    match tree {
-        Json::Array(items) => items.iter().any(has_it),
-        Json::Object(fields) => text(tree, field) == value || fields.values().any(has_it),
-        _ => false,
-    }
+    text(tree, field) == value || children(tree).any(|child| has_node(child, field, value))
 }
 
 #[cfg(test)]

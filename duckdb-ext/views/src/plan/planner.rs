@@ -14,7 +14,7 @@ use crate::parse::parser::Parser;
 use crate::parse::references::tables_in;
 use crate::parse::select::{self, Grouping, PLACEHOLDER, Select};
 use crate::parse::source::Relation;
-use crate::parse::tree::{columns, has_table_function, items, normalized, operands, rename_tables, text};
+use crate::parse::tree::{self, has_table_function, items, normalized, operands, rename_tables, text};
 use maniac_host::TextRow;
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_sink::Target;
@@ -99,7 +99,8 @@ impl Planner<'_> {
             return self.union(node, columns);
         }
         let select = self.select(node, columns)?;
-        let is_single_group = matches!(&select.grouping, Grouping::By(keys) if keys.iter().all(|key| is_constant(&select.items[*key].tree)));
+        let is_constant = |key: &usize| tree::columns(&select.items[*key].tree).is_empty();
+        let is_single_group = matches!(&select.grouping, Grouping::By(keys) if keys.iter().all(is_constant));
         let strategy = |class, reason: &str, joined, shape| {
             Ok(Strategy {
                 class,
@@ -325,12 +326,6 @@ fn columns_of(
         _ => None,
     });
     Ok(columns.collect())
-}
-
-fn is_constant(expression: &Json) -> bool {
-    let mut has_column = false;
-    columns(expression, &mut |_| has_column = true);
-    !has_column
 }
 
 fn joined_of(select: &Select, row: Vec<Sql>) -> JoinedRows {

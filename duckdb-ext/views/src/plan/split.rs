@@ -32,10 +32,8 @@ pub fn split(
         (part.kind == AggregateKind::Count || part.is_summed())
             && part.value.is_some_and(|index| is_null_without(row[index], last))
     });
-    let mut reads_others = true;
-    for tree in row[..keys].iter().copied().chain(&select.filter_tree) {
-        columns(tree, &mut |column| reads_others &= others.iter().any(|source| is_of(column, source)));
-    }
+    let mut read = row[..keys].iter().copied().chain(&select.filter_tree).flat_map(columns);
+    let reads_others = read.all(|column| others.iter().any(|source| is_of(column, source)));
     if text(&select.from_tree, "join_type") != "LEFT" || !adds_nothing || !reads_others {
         return Ok(None);
     }

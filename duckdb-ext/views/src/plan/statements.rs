@@ -123,24 +123,17 @@ impl Statements<'_> {
 
     /// Returns the types of the leading joined columns, which identify rows of the view.
     pub fn key_types(&self) -> Vec<Sql> {
-        let columns = &self.plan.columns;
-        let types: Vec<&Sql> = match &self.plan.shape {
-            Shape::Rows | Shape::Top { .. } | Shape::Whole => columns.iter().map(|column| &column.data_type).collect(),
-            Shape::Groups { keys, .. } => keys.iter().map(|index| &columns[*index].data_type).collect(),
-            Shape::Aggregation(aggregation) => aggregation.keys.iter().collect(),
-        };
-        types.into_iter().cloned().collect()
+        match &self.plan.shape {
+            Shape::Aggregation(aggregation) => aggregation.keys.clone(),
+            _ => self.plan.keys().into_iter().map(|index| self.plan.columns[index].data_type.clone()).collect(),
+        }
     }
 
     /// Returns the names of the key columns in the backing table.
     fn own_keys(&self) -> Vec<Sql> {
-        let columns = &self.plan.columns;
         match &self.plan.shape {
-            Shape::Rows | Shape::Top { .. } | Shape::Whole => {
-                columns.iter().map(|column| ident(&column.name)).collect()
-            }
-            Shape::Groups { keys, .. } => keys.iter().map(|index| ident(&columns[*index].name)).collect(),
             Shape::Aggregation(aggregation) => aggregation.key_names(),
+            _ => self.plan.keys().into_iter().map(|index| ident(&self.plan.columns[index].name)).collect(),
         }
     }
 

@@ -124,7 +124,7 @@ impl<'p> Binder<'p> {
 
     fn lambda(&mut self, tree: &'p Json, mut context: Context<'_>) -> PlanResult<Expr> {
         let names = |parameter: &'p Json| items(parameter, "column_names").iter().filter_map(Json::as_str);
-        columns(&tree["lhs"], &mut |parameter| context.parameters.extend(names(parameter).map(str::to_string)));
+        context.parameters.extend(columns(&tree["lhs"]).into_iter().flat_map(names).map(str::to_string));
         let arguments = vec![self.expression(&tree["expr"], &context)?];
         Ok(Expr::Call { operator: Operator::Lambda, template: self.template(tree, &[&tree["expr"]])?, arguments })
     }
