@@ -94,7 +94,7 @@ impl Vfs for StoreVfs {
 
     fn set_merged(&self, db: &Connection, merged: Option<(BranchId, Version)>) -> Result<(), HostError> {
         Ok(with_session(db, |session| {
-            session.database.set_merged(merged);
+            session.database.connection.set_merged(merged);
             Ok(())
         })?)
     }

@@ -73,7 +73,7 @@ pub fn last_error(context: &Context<'_>) -> Result<Option<String>> {
 pub fn check_writable(context: &Context<'_>, function: &str) -> Result<()> {
     let why = with_store(context, |database| {
         let path = database.store().path().display();
-        Ok(match (database.store().is_writable(), database.is_read_only()) {
+        Ok(match (database.store().is_writable(), database.connection.is_read_only()) {
             (false, _) => Some(format!("this process has no permission to write to {path}")),
             (true, true) => Some("the store is open read-only (mode=ro or at=)".to_owned()),
             (true, false) => None,

@@ -1,7 +1,7 @@
 //! Table-valued functions that describe a store and its history.
 
-mod cluster;
 mod conflicts;
+mod durability;
 mod history;
 mod origin;
 mod route_log;
@@ -17,8 +17,8 @@ use crate::functions;
 use crate::last_error::ErrorSlot;
 
 const TABLES: &[TableFunction] = &[
-    cluster::CLUSTER,
-    cluster::DURABILITY,
+    TableFunction::new(maniac_inspect::CLUSTER, |session, _| Ok(maniac_inspect::cluster(session.database.store())?)),
+    durability::DURABILITY,
     conflicts::CONFLICTS,
     history::CHANGES,
     history::COLUMNS,

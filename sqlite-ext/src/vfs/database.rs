@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version, duration};
-use maniac_connection::{ConnectionId, Journalled, Level, Process, StoreCommitter, Target};
+use maniac_connection::{ConnectionId, Level, Process, StoreCommitter, Target};
 use maniac_history::Stream;
 use maniac_sqlite_host::private_connection::encode_uri_part;
 use maniac_store::{Durability, OpenOptions, QueueTicket, Snapshot, Store, VersionRef};
@@ -50,7 +50,7 @@ pub enum Pragma {
 }
 
 pub struct Database {
-    connection: maniac_connection::Database,
+    pub connection: maniac_connection::Database,
     /// The stream that was used last. Its cached schemas serve a consumer that polls.
     stream: Option<Stream>,
     /// For a replica of a bucket, the request that reopens it after the bucket is uploaded again.
@@ -169,19 +169,6 @@ impl Database {
         self.stream.get_or_insert_with(|| Stream::new(store, branch))
     }
 
-    pub fn is_read_only(&self) -> bool {
-        self.connection.is_read_only()
-    }
-
-    /// Returns the flag through which this database's journal reports that it is in use.
-    pub fn journalled(&self) -> Journalled {
-        self.connection.journalled()
-    }
-
-    pub fn set_merged(&mut self, merged: Option<(BranchId, Version)>) {
-        self.connection.set_merged(merged);
-    }
-
     /// Returns the branch with this name, or this connection's branch for `None`.
     pub fn branch_named(&self, name: Option<&str>) -> VfsResult<BranchId> {
         name.map_or(Ok(self.branch()), |name| Ok(self.store().refs().branch(name)?.id))
@@ -244,30 +231,6 @@ impl Database {
         }
         self.connection.stop_writing();
         None
-    }
-
-    /// Returns the file size in bytes.
-    pub fn size(&mut self) -> VfsResult<u64> {
-        Ok(self.connection.size()?)
-    }
-
-    /// Fills `out` from `offset`, with zeroes past the end of the file. Returns false for a short
-    /// read.
-    pub fn read(&mut self, out: &mut [u8], offset: u64) -> VfsResult<bool> {
-        Ok(self.connection.read(out, offset)?)
-    }
-
-    pub fn write(&mut self, bytes: &[u8], offset: u64) -> VfsResult<()> {
-        Ok(self.connection.write(bytes, offset)?)
-    }
-
-    pub fn truncate(&mut self, size: u64) -> VfsResult<()> {
-        Ok(self.connection.truncate(size)?)
-    }
-
-    /// Runs the first commit phase, after SQLite has written all pages or restored the old ones.
-    pub fn commit(&mut self, super_journal: Option<&[u8]>) -> VfsResult<()> {
-        Ok(self.connection.commit(super_journal)?)
     }
 
     /// Runs the second commit phase, after all databases are synced and any super-journal is

@@ -123,7 +123,7 @@ unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, out: *mut c_void, amount
         on_file(file, |file| {
             let whole = match file {
                 OpenFile::Database(session) => {
-                    let read = waiting::read_for(connection, || session.database.read(out, offset));
+                    let read = waiting::read_for(connection, || session.database.connection.read(out, offset));
                     if read.is_err() && waiting::is_interrupted(connection) {
                         return Ok(ffi::SQLITE_INTERRUPT);
                     }
@@ -147,7 +147,7 @@ unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, bytes: *const c_void, a
     unsafe {
         on_file(file, |file| {
             match file {
-                OpenFile::Database(session) => session.database.write(bytes, offset)?,
+                OpenFile::Database(session) => session.database.connection.write(bytes, offset)?,
                 OpenFile::Journal(journal) => journal.write(bytes, offset as usize).map_err(spill_error)?,
             }
             Ok(ffi::SQLITE_OK)
@@ -160,7 +160,7 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: i64) -> c_int 
     unsafe {
         on_file(file, |file| {
             match file {
-                OpenFile::Database(session) => session.database.truncate(size as u64)?,
+                OpenFile::Database(session) => session.database.connection.truncate(size as u64)?,
                 OpenFile::Journal(journal) => journal.truncate(size as usize),
             }
             Ok(ffi::SQLITE_OK)
@@ -179,7 +179,7 @@ unsafe extern "C" fn file_size(file: *mut ffi::sqlite3_file, size: *mut i64) -> 
     unsafe {
         on_file(file, |file| {
             *size = match file {
-                OpenFile::Database(session) => session.database.size()? as i64,
+                OpenFile::Database(session) => session.database.connection.size()? as i64,
                 OpenFile::Journal(journal) => journal.len() as i64,
             };
             Ok(ffi::SQLITE_OK)
@@ -253,7 +253,7 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_SYNC) => {
                 let super_journal = argument.cast::<c_char>().cast_const();
                 let super_journal = (!super_journal.is_null()).then(|| CStr::from_ptr(super_journal).to_bytes());
-                session.database.commit(super_journal)?;
+                session.database.connection.commit(super_journal)?;
                 Ok(ffi::SQLITE_OK)
             }
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_COMMIT_PHASETWO) => {

@@ -108,10 +108,15 @@ pub unsafe extern "C" fn open(
                     session_of(file).ok_or_else(|| VfsError::input("a journal without its database").on_opening())?;
                 connection = (*file.cast::<FileHandle>()).connection;
                 let store = database.store();
-                OpenFile::Journal(Journal::new(store.path().to_owned(), store.is_encrypted(), database.journalled()))
+                OpenFile::Journal(Journal::new(
+                    store.path().to_owned(),
+                    store.is_encrypted(),
+                    database.connection.journalled(),
+                ))
             };
             if !out_flags.is_null() {
-                let read_only = matches!(&opened, OpenFile::Database(session) if session.database.is_read_only());
+                let read_only =
+                    matches!(&opened, OpenFile::Database(session) if session.database.connection.is_read_only());
                 let mode = if read_only { ffi::SQLITE_OPEN_READONLY } else { ffi::SQLITE_OPEN_READWRITE };
                 *out_flags = flags & !(ffi::SQLITE_OPEN_READONLY | ffi::SQLITE_OPEN_READWRITE) | mode;
             }

@@ -54,12 +54,7 @@ pub unsafe extern "C" fn sleep(vfs: *mut ffi::sqlite3_vfs, microseconds: c_int) 
         return microseconds;
     }
     // SAFETY: `vfs` is ours, so its parent is a valid VFS.
-    unsafe {
-        match (*parent(vfs)).xSleep {
-            Some(sleep) => sleep(parent(vfs), microseconds),
-            None => 0,
-        }
-    }
+    unsafe { (*parent(vfs)).xSleep.map_or(0, |sleep| sleep(parent(vfs), microseconds)) }
 }
 
 /// Defines methods that only call the parent VFS.

@@ -1,16 +1,10 @@
-//! `maniac_cluster`, with one row per node, and `maniac_durability`, with one row per branch.
+//! `maniac_durability`: one row per branch.
 
 use maniac_history::relations::{Field, Relation, Rows, Type};
 
 use super::table_function::{Arguments, TableFunction};
 use crate::errors::VfsResult;
 use crate::session::Session;
-
-pub const CLUSTER: TableFunction = TableFunction::new(maniac_inspect::CLUSTER, cluster);
-
-fn cluster(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows> {
-    Ok(maniac_inspect::cluster(database.store())?)
-}
 
 const RELATION: Relation = Relation {
     name: "maniac_durability",
