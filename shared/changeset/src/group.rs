@@ -22,6 +22,7 @@ struct Entry {
     new: Vec<u8>,
 }
 
+#[derive(Default)]
 struct TableGroup {
     name: String,
     key: Vec<u8>,
@@ -73,8 +74,7 @@ impl Group {
         self.tables.push(TableGroup {
             name: header.name.to_string(),
             key: header.key.to_vec(),
-            entries: Vec::new(),
-            by_key: HashMap::new(),
+            ..TableGroup::default()
         });
         Ok(self.tables.len() - 1)
     }

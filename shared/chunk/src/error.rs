@@ -3,8 +3,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use maniac_base::Kind;
-
 /// A failure to read or write a pack.
 #[derive(Debug, thiserror::Error)]
 pub enum ChunkError {
@@ -51,16 +49,6 @@ pub enum ChunkError {
 }
 
 impl ChunkError {
-    /// Classifies the error.
-    pub fn kind(&self) -> Kind {
-        match self {
-            ChunkError::Corrupt { .. } => Kind::Corrupt,
-            ChunkError::NewerFormat { .. } => Kind::NewerFormat,
-            ChunkError::NoDataKey { .. } => Kind::Input,
-            ChunkError::Io { source, .. } => Kind::of_io(source),
-        }
-    }
-
     pub(crate) fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> ChunkError {
         move |source| ChunkError::Io { path: path.to_owned(), action, source }
     }

@@ -261,11 +261,6 @@ impl Pack {
         self.key.as_ref()
     }
 
-    /// Returns the path of the file.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
     /// Returns the length of the file in bytes.
     pub fn length(&self) -> u64 {
         self.map.length() as u64

@@ -495,7 +495,7 @@ impl Member {
         let at = address.0.clone();
         let probed = wait(&self.handle, async move { proposer.probe(id, &at).await })?;
         probed.map_err(|status| {
-            cluster_error(format!("node {id} can't be reached at {address}: {}", status.message()))
+            cluster_error(format!("node {id} can't be reached at {}: {}", address.0, status.message()))
         })?;
         self.update_own_address(should_continue)?;
         self.change(should_continue, async move { raft.add_learner(id, address, false).await })?;

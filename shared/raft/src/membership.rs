@@ -7,7 +7,6 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use maniac_base::{BranchId, Term, Version};
 use maniac_log::{Draft, EntryCopy, EntryKind};
@@ -16,12 +15,6 @@ use openraft::Membership;
 /// A node's address, as `host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Address(pub String);
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 pub type Members = Membership<u64, Address>;
 
@@ -68,11 +61,8 @@ pub fn entry(kind: EntryKind, note: &[u8]) -> EntryCopy {
 pub fn decode(mut bytes: &[u8]) -> Option<Members> {
     let mut sets = Vec::new();
     for _ in 0..u32::from_le_bytes(take(&mut bytes)?) {
-        let mut set = BTreeSet::new();
-        for _ in 0..u32::from_le_bytes(take(&mut bytes)?) {
-            set.insert(u64::from_le_bytes(take(&mut bytes)?));
-        }
-        sets.push(set);
+        let ids = (0..u32::from_le_bytes(take(&mut bytes)?)).map(|_| take(&mut bytes).map(u64::from_le_bytes));
+        sets.push(ids.collect::<Option<BTreeSet<_>>>()?);
     }
     let mut nodes = BTreeMap::new();
     for _ in 0..u32::from_le_bytes(take(&mut bytes)?) {

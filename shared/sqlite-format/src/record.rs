@@ -31,11 +31,6 @@ impl Serial {
         }
     }
 
-    /// Returns true if the field is NULL.
-    pub fn is_null(self) -> bool {
-        self.0 == 0
-    }
-
     /// Returns true if the field is text.
     pub fn is_text(self) -> bool {
         self.0 >= 13 && self.0 % 2 == 1

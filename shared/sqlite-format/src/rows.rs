@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use maniac_base::{PageNo, Value};
+use maniac_base::Value;
 
 use crate::payload::append_payload;
 use crate::{Affinity, Cell, Database, Encoding, FormatError, RecordFields, Selection, Table, TreeWalk, WalkPosition};
@@ -131,20 +131,7 @@ impl<'s> Rows<'s> {
     /// # Errors
     /// Fails if a page cannot be read or is malformed.
     pub fn new(db: &Database<'s>, table: &Table, selection: Selection) -> Result<Rows<'s>, FormatError> {
-        Rows::below(db, table, table.root, selection)
-    }
-
-    /// Starts a scan of one of the subtrees that [`Database::subtrees`] returns.
-    ///
-    /// # Errors
-    /// Fails if a page cannot be read or is malformed.
-    pub fn below(
-        db: &Database<'s>,
-        table: &Table,
-        page: PageNo,
-        selection: Selection,
-    ) -> Result<Rows<'s>, FormatError> {
-        let walk = if page.0 == 0 { None } else { Some(TreeWalk::new(db, page)?) };
+        let walk = if table.root.0 == 0 { None } else { Some(TreeWalk::new(db, table.root)?) };
         let layout = RowLayout::new(table, db.header().encoding, selection);
         Ok(Rows { db: *db, walk, layout, fields: RecordFields::default(), spilled: Vec::new() })
     }

@@ -151,32 +151,3 @@ fn height(db: &Database<'_>, root: PageNo) -> Result<usize, FormatError> {
     }
     Err(FormatError::malformed(root, 0, "the b-tree is too deep"))
 }
-
-impl Database<'_> {
-    /// Splits a b-tree for a parallel scan, and returns the subtree roots in key order. There are
-    /// at least `parts` if the tree is large enough. An index b-tree is not split, because its
-    /// interior pages contain entries.
-    ///
-    /// # Errors
-    /// Fails if a page cannot be read or is malformed.
-    pub fn subtrees(&self, root: PageNo, parts: usize) -> Result<Vec<PageNo>, FormatError> {
-        let mut level = vec![root];
-        for _ in 0..MAX_DEPTH {
-            let first = self.tree_page(level[0], PageNo(1), 0)?;
-            if level.len() >= parts || first.kind().is_leaf() || !first.kind().is_table() {
-                return Ok(level);
-            }
-            let mut below = Vec::new();
-            for no in level {
-                for child in self.tree_page(no, PageNo(1), 0)?.children() {
-                    below.push(child?);
-                }
-                if below.len() > self.page_count() as usize {
-                    return Err(FormatError::malformed(no, 0, "the b-tree contains a cycle"));
-                }
-            }
-            level = below;
-        }
-        Err(FormatError::malformed(root, 0, "the b-tree is too deep"))
-    }
-}

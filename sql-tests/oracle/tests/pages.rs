@@ -190,28 +190,22 @@ fn vacuum_may_renumber_rows_without_a_key() {
     case.advance(captured);
 }
 
-/// A table is read in parts, side by side, and the parts are its rows in order.
+/// A scan returns all rows of a table in order.
 #[test]
-fn subtrees_are_the_whole_table() {
+fn a_scan_reads_the_whole_table() {
     let case = Case::new(
         "CREATE TABLE t(a INTEGER PRIMARY KEY, b); WITH RECURSIVE s(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM s \
          WHERE x < 30000) INSERT INTO t SELECT x, 'value ' || x FROM s",
     );
     let db = Database::open(&case.pages).unwrap().unwrap();
     let table = case.tracker.schema().table("t").unwrap();
-    for parts in [1, 4, 1000] {
-        let roots = db.subtrees(table.root, parts).unwrap();
-        assert!(parts == 1000 || roots.len() >= parts);
-        let mut next = 1;
-        for root in roots {
-            let mut rows = Rows::below(&db, table, root, Selection::Changeset).unwrap();
-            while let Some(row) = rows.next().unwrap() {
-                assert_eq!((row.rowid, row.value(0).as_integer()), (next, Some(next)));
-                next += 1;
-            }
-        }
-        assert_eq!(next, 30001);
+    let mut next = 1;
+    let mut rows = Rows::new(&db, table, Selection::Changeset).unwrap();
+    while let Some(row) = rows.next().unwrap() {
+        assert_eq!((row.rowid, row.value(0).as_integer()), (next, Some(next)));
+        next += 1;
     }
+    assert_eq!(next, 30001);
 }
 
 /// A row is found by its rowid, at every position of a tree, and one that isn't there is not.

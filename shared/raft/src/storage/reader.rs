@@ -36,12 +36,6 @@ struct Position {
     truncations: TruncationCount,
 }
 
-impl Clone for EntryReader {
-    fn clone(&self) -> EntryReader {
-        EntryReader::new(self.node.clone())
-    }
-}
-
 impl EntryReader {
     pub fn new(node: Arc<Node>) -> EntryReader {
         EntryReader { node, position: None }

@@ -9,6 +9,7 @@ use super::column::{Collation, Column, Generated, KeyPart};
 use super::lexer::{Token, tokens};
 
 /// A parsed statement, before collations, defaults and the record layout are resolved.
+#[derive(Default)]
 pub(super) struct Definition {
     pub columns: Vec<Column>,
     /// Declared primary key, in its order.
@@ -37,15 +38,7 @@ struct Parser<'t> {
 /// Parses a CREATE TABLE statement.
 pub(super) fn parse(text: &str) -> Result<Definition, String> {
     let tokens = tokens(text).ok_or("a quote is not closed")?;
-    let definition = Definition {
-        columns: Vec::new(),
-        key: Vec::new(),
-        has_key: false,
-        unique: Vec::new(),
-        rowid_alias: None,
-        without_rowid: false,
-        strict: false,
-    };
+    let definition = Definition::default();
     let mut parser = Parser { text, tokens, at: 0, definition };
     parser.statement()?;
     Ok(parser.definition)
