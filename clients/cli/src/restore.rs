@@ -77,8 +77,7 @@ fn restore_file(context: &Context, args: &Restore) -> Result<Value> {
     let keeps_store = is_url(&args.source) && args.at.is_none() && !beside.exists();
     if keeps_store {
         // The store is marked as following before it gets its name, which is before the file does.
-        Session::new(context.database(&store).branch("main")?)
-            .value("SELECT maniac_follow(?, 'replace')", [utf8(&file)?])?;
+        assign(context, &store, &file)?;
         Os.stat(&file).and_then(|file| hand_over(&store, file.access)).map_err(at_path(&beside))?;
         fs::rename(&store, &beside).map_err(at_path(&beside))?;
     }
@@ -86,7 +85,13 @@ fn restore_file(context: &Context, args: &Restore) -> Result<Value> {
     fs::hard_link(&file, &args.target).map_err(at_path(&args.target))?;
     File::open(parent).and_then(|directory| directory.sync_all()).map_err(at_path(parent))?;
     if keeps_store {
-        context.locate_current(&args.target)?;
+        assign(context, &beside, &args.target)?;
     }
     Ok(version)
+}
+
+/// Makes a store follow the file that was exported from it, without comparing the two.
+fn assign(context: &Context, store: &Path, file: &Path) -> Result {
+    let session = Session::new(context.database(store).branch("main")?);
+    session.value("SELECT maniac_follow(?, 'replace later')", [utf8(file)?]).map(drop)
 }

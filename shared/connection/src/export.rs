@@ -34,8 +34,9 @@ pub fn export(
     let (mut chunk, mut written, mut has_checksums) = (Vec::new(), 0, false);
     for no in 1..=snapshot.page_count() {
         let start = chunk.len();
-        chunk.extend_from_slice(&snapshot.page(PageNo(no))?);
+        chunk.resize(start + snapshot.page_size(), 0);
         let page = &mut chunk[start..];
+        snapshot.read(PageNo(no), 0, page)?;
         if no == 1 && page_one::is_plain(page) {
             has_checksums = page_checksum::length(page) > 0;
             if file_attributes::has_wal(page) {

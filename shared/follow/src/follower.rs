@@ -73,6 +73,30 @@ impl FileFollower {
     /// # Errors
     /// `Refused` if the file or the store is unsuitable, and `Io` or `Store` on an I/O error.
     pub fn start(store: &Arc<Store>, file: &Path, replaces: bool) -> Result<FileFollower, FollowError> {
+        let (location, status) = FileFollower::register(store, file, replaces)?;
+        let path = location.path.clone();
+        let worker = Scheduled::start(|waker| Worker::new(store.clone(), location, status, waker));
+        Ok(FileFollower {
+            store: store.clone(),
+            path,
+            worker: worker.map_err(FollowError::io(file, "start a thread for"))?,
+        })
+    }
+
+    /// Like [`FileFollower::start`] with `replaces`, but leaves reading the file to the next follower.
+    ///
+    /// # Errors
+    /// As for [`FileFollower::start`].
+    pub fn assign(store: &Arc<Store>, file: &Path) -> Result<(), FollowError> {
+        let (Location { path, .. }, status) = FileFollower::register(store, file, true)?;
+        if let Ok(Some(header)) = DatabaseFile::open(&path).and_then(|database| database.header()) {
+            status.set_wal(header.is_wal)?;
+        }
+        let access = Os.stat(&path).map_err(FollowError::io(file, "find"))?.access;
+        Ok(store.permissions().restrict_to(&path, access)?)
+    }
+
+    fn register(store: &Arc<Store>, file: &Path, replaces: bool) -> Result<(Location, StatusFile), FollowError> {
         check_format(file)?;
         if !store.is_in_place() {
             let message =
@@ -97,12 +121,7 @@ impl FileFollower {
         if !is_running {
             location.save(store, &status)?;
         }
-        let worker = Scheduled::start(|waker| Worker::new(store.clone(), location, status, waker));
-        Ok(FileFollower {
-            store: store.clone(),
-            path,
-            worker: worker.map_err(FollowError::io(file, "start a thread for"))?,
-        })
+        Ok((location, status))
     }
 
     /// Returns true if this follower has been started for `file`, and has not ended.

@@ -31,7 +31,9 @@ pub fn store_of(context: &Context<'_>) -> Result<Value> {
 
 pub fn call(context: &Context<'_>) -> Result<i64> {
     let path: Option<String> = context.get(0)?;
-    let replaces = flag(context, 1, "replace", "maniac_follow takes a path, and optionally 'replace'")?;
+    let is_deferred = context.len() > 1 && context.get_raw(1) == ValueRef::Text(b"replace later");
+    let usage = "maniac_follow takes a path, and optionally 'replace' or 'replace later'";
+    let replaces = is_deferred || flag(context, 1, "replace", usage)?;
     let mut report = progress(context, "compared")?;
     with_session(&*connection(context)?, |session| {
         if session.database.has_write_transaction() {
@@ -40,6 +42,10 @@ pub fn call(context: &Context<'_>) -> Result<i64> {
         let store = session.database.store().clone();
         if let Some(path) = &path {
             check_is_path(path)?;
+            if is_deferred {
+                FileFollower::assign(&store, Path::new(path))?;
+                return Ok(store.branch_head(BranchId::MAIN)?.0 as i64);
+            }
             let follower = match session.follower.take() {
                 Some(follower) if follower.follows(Path::new(path)) => follower,
                 // A refused call leaves the previous follower running.
