@@ -180,13 +180,15 @@ impl Session {
 
     /// Waits until the bucket has all commits, and returns its version. Fails if uploads keep failing.
     pub fn wait_for_upload(&self) -> Result<Value> {
-        const MAX_FAILED_WAITS: u32 = 30;
-        let mut failed_waits = 0;
+        const MAX_FAILED_WAITS: u32 = 3;
+        const FAILURES: &str = "SELECT CASE WHEN last_error IS NOT NULL THEN failures END FROM maniac_remote";
+        let (mut failed_waits, mut failures) = (0, Value::Null);
         loop {
-            match self.value("SELECT maniac_wait_remote(NULL, '1 second')", []) {
+            match self.value("SELECT maniac_wait_remote(NULL, '10 seconds')", []) {
                 Err(failure) if failure.is(Kind::Busy) => {
-                    let is_failing = self.value("SELECT last_error IS NOT NULL FROM maniac_remote", [])? == 1;
-                    failed_waits = if is_failing { failed_waits + 1 } else { 0 };
+                    // The error remains during a long retry, so only a new failure counts.
+                    let before = std::mem::replace(&mut failures, self.value(FAILURES, [])?);
+                    failed_waits = if failures.is_null() { 0 } else { failed_waits + u32::from(failures != before) };
                     if failed_waits == MAX_FAILED_WAITS {
                         return Err(failure);
                     }
