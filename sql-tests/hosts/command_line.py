@@ -1,9 +1,11 @@
 """The maniac command, as a person and a script use it."""
 
 import contextlib
+import ctypes
 import os
 import pathlib
 import pty
+import re
 import signal
 import socket
 import subprocess
@@ -91,6 +93,17 @@ def help_and_completions():
         assert f"Examples:\n  maniac {name} " in maniac(name, "--help") and name in script and f"`maniac {name}" in page, name
 
 
+def with_frames(file):
+    """Returns the bytes of a file, followed by the content of the Zstandard frames in it."""
+    zstd, data = ctypes.CDLL("libzstd.so.1"), file.read_bytes()
+    for rest in [data[magic.start():] for magic in re.finditer(re.escape(b"\x28\xb5\x2f\xfd"), data)]:
+        length = max(0, zstd.ZSTD_findFrameCompressedSize(rest, ctypes.c_size_t(len(rest))))
+        content = ctypes.create_string_buffer(1 << 20)
+        zstd.ZSTD_decompress(content, ctypes.c_size_t(len(content)), rest, ctypes.c_size_t(length))
+        data += content.raw
+    return data
+
+
 def a_lost_machine():
     pathlib.Path("key").write_bytes(os.urandom(32))
     for key in [], ["--keyfile", "key"]:
@@ -100,7 +113,7 @@ def a_lost_machine():
                 db.execute("INSERT INTO t VALUES (?, 'secret')", [n])
             assert "follows" in maniac("sql", "app.db", "DELETE FROM t", *key, code=1)
         db.close()
-        assert any(b"secret" in file.read_bytes() for file in pathlib.Path("bucket").rglob("*") if file.is_file()) != bool(key)
+        assert any(b"secret" in with_frames(file) for file in pathlib.Path("bucket").rglob("*") if file.is_file()) != bool(key)
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
         pathlib.Path("app.db-wal").touch()

@@ -6,6 +6,7 @@ mod backups;
 mod bloated_tables;
 mod branches_differ;
 mod branches_over;
+mod bucket_costs;
 mod bucket_kills;
 mod bucket_leaders;
 mod bucket_maintenance;

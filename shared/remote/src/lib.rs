@@ -5,8 +5,8 @@
 //!                       └ root ──> index ──> log pieces, manifests, packs
 //! ```
 //!
-//! The objects are byte-for-byte copies of the store's files, so an encrypted store stays
-//! encrypted. Only the root is ever modified. Store files are accessed through
+//! The objects hold the bytes of the store's files, compressed where that pays, so an encrypted
+//! store stays encrypted. Only the root is ever modified. Store files are accessed through
 //! [`maniac_disk::Disk`], which lets tests simulate crashes.
 
 #![warn(missing_docs)]
@@ -31,6 +31,8 @@ pub use client::runtime::new_runtime;
 pub use error::RemoteError;
 pub use restore::replica::{is_url, replica, replica_failure};
 pub use restore::staging::restore;
-pub use upload::background::{adopt, collect_garbage, connect, disconnect, finish, resume, verify, wait};
+pub use upload::background::{
+    adopt, collect_garbage, connect, disconnect, finish, resume, transfer_progress, verify, wait,
+};
 pub use upload::garbage::BucketGarbage;
 pub use upload::verify::Verification;

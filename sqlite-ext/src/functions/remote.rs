@@ -1,9 +1,11 @@
 //! Implements the functions for object storage. `catalog` describes each of them.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::duration;
+use maniac_store::Store;
 use rusqlite::Result;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
@@ -37,7 +39,7 @@ pub fn wait(context: &Context<'_>) -> Result<i64> {
         }
         Some(_) => return Err(invalid_call("timeout must be a duration with a unit, such as '5 seconds'")),
     };
-    let should_continue = should_continue(context)?;
+    let report = progress(context, "uploaded")?;
     with_store(context, |database| {
         let store = database.store();
         let head = store.refresh()?;
@@ -51,7 +53,7 @@ pub fn wait(context: &Context<'_>) -> Result<i64> {
                 return Err(VfsError::input(message));
             }
         }
-        Ok(maniac_remote::wait(store, version, timeout, &should_continue)?.0 as i64)
+        Ok(maniac_remote::wait(store, version, timeout, &|| report_transfer(store, &report))?.0 as i64)
     })
 }
 
@@ -82,7 +84,15 @@ pub fn gc(context: &Context<'_>) -> Result<String> {
 }
 
 pub fn verify(context: &Context<'_>) -> Result<String> {
-    let should_continue = should_continue(context)?;
-    let result = with_store(context, |database| Ok(maniac_remote::verify(database.store(), &should_continue)?))?;
+    let report = progress(context, "verified")?;
+    let result = with_store(context, |database| {
+        let store = database.store();
+        Ok(maniac_remote::verify(store, &|| report_transfer(store, &report))?)
+    })?;
     Ok(json!({"checked": result.checked, "repaired": result.repaired, "reuploaded": result.reuploaded}).to_string())
+}
+
+fn report_transfer(store: &Arc<Store>, report: maniac_remote::Progress<'_>) -> bool {
+    let (done, total) = maniac_remote::transfer_progress(store);
+    report(done, total)
 }

@@ -1,23 +1,23 @@
 //! Downloads objects into the files of a store directory.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 
 use maniac_base::Version;
 use maniac_disk::{Disk, File, Open};
 
 use crate::cache::{self, PartialPack, Progress};
 use crate::client::bucket::Bucket;
-use crate::client::fetch::{Part, Target, fetch};
+use crate::client::fetch::{Part, Target};
+use crate::client::seek_table::SeekTable;
 use crate::error::{RemoteError, io};
 use crate::files::{self, checksum_of};
-use crate::format::{StoredCheckpoint, StoredPack, StoredPiece};
+use crate::format::{Encoding, StoredCheckpoint, StoredPack, StoredPiece};
 
 const REQUEST_BYTES: u64 = 8 << 20;
 
-/// An object, and the part of a local file that has the same bytes.
+/// An object, and the part of a local file that has its content.
 pub struct ObjectFile {
     pub object: String,
     pub path: PathBuf,
@@ -28,6 +28,7 @@ pub struct ObjectFile {
     /// ends with this checksum.
     pub checksum: u64,
     pub checked: u64,
+    pub encoding: Encoding,
 }
 
 pub fn manifest_path(store: &Path, version: Version) -> PathBuf {
@@ -59,8 +60,8 @@ pub fn prepare_missing(
     Ok(missing)
 }
 
-/// Downloads and verifies the missing `objects`. Also downloads all missing blocks of `packs`, or
-/// without `fetches_all`, only those that are needed to open them.
+/// Downloads and verifies the missing `objects`. Also completes `packs`, or without `fetches_all`,
+/// downloads only the blocks that are needed to open them.
 pub fn download(
     bucket: &Bucket,
     objects: &[ObjectFile],
@@ -70,21 +71,18 @@ pub fn download(
 ) -> Result<(), RemoteError> {
     let disk = bucket.disk();
     let mut parts = Vec::new();
-    for expected in objects.iter().filter(|expected| !expected.is_downloaded(disk)) {
-        let file = disk.open(&expected.path, Open::Create);
-        let file = file.map_err(io(&expected.path, "create"))?;
-        let to = Arc::new(FileTarget { file, start: expected.at });
-        for from in (0..expected.length).step_by(REQUEST_BYTES as usize) {
-            let range = from..(from + REQUEST_BYTES).min(expected.length);
-            parts.push(Part { object: expected.object.clone(), range, to: to.clone() });
-        }
+    let missing: Vec<_> = objects.iter().filter(|expected| !expected.is_downloaded(disk)).collect();
+    // The many pieces of a segment share one file descriptor.
+    for of_file in missing.chunk_by(|one, other| one.path == other.path) {
+        let path = &of_file[0].path;
+        let file: Arc<dyn File> = disk.open(path, Open::Create).map_err(io(path, "create"))?.into();
+        parts.extend(of_file.iter().flat_map(|expected| expected.parts(0..expected.length, file.clone())));
     }
-    parts.extend(if fetches_all { cache::missing_parts(packs)? } else { cache::missing_ends(packs)? });
-    let total = parts.iter().map(|part| part.range.end - part.range.start).sum();
-    let arrived = Arc::new(AtomicU64::new(0));
-    fetch(bucket, "the restore", parts, &arrived, &|| progress(arrived.load(Relaxed), total))?;
-    progress(total, total);
-    match objects.iter().find(|expected| !expected.is_downloaded(disk)) {
+    if !fetches_all {
+        parts.extend(cache::missing_ends(packs)?);
+    }
+    cache::complete(bucket, "the restore", parts, if fetches_all { packs } else { &[] }, progress)?;
+    match missing.iter().find(|expected| !expected.is_downloaded(disk)) {
         None => Ok(()),
         Some(expected) => {
             let (url, object) = (bucket.url().to_owned(), expected.object.clone());
@@ -94,9 +92,9 @@ pub fn download(
 }
 
 /// Writes a downloaded object into a file, beginning at offset `start`.
-pub struct FileTarget {
-    pub file: Box<dyn File>,
-    pub start: u64,
+struct FileTarget {
+    file: Arc<dyn File>,
+    start: u64,
 }
 
 impl Target for FileTarget {
@@ -107,18 +105,26 @@ impl Target for FileTarget {
 
 impl ObjectFile {
     pub fn piece(stored: &StoredPiece, path: PathBuf) -> ObjectFile {
-        let (at, length) = (stored.piece.start, stored.length());
-        ObjectFile { object: stored.name(), path, at, length, checksum: stored.checksum, checked: length }
+        let (at, length, encoding) = (stored.piece.start, stored.length(), stored.encoding);
+        ObjectFile { object: stored.name(), path, at, length, checksum: stored.checksum, checked: length, encoding }
     }
 
     pub fn pack(pack: &StoredPack, path: PathBuf) -> ObjectFile {
-        let StoredPack { length, checksum, .. } = *pack;
-        ObjectFile { object: pack.name(), path, at: 0, length, checksum, checked: length }
+        let StoredPack { length, checksum, encoding, .. } = *pack;
+        ObjectFile { object: pack.name(), path, at: 0, length, checksum, checked: length, encoding }
     }
 
     pub fn manifest(checkpoint: &StoredCheckpoint, path: PathBuf) -> ObjectFile {
         let StoredCheckpoint { length, checksum, .. } = *checkpoint;
-        ObjectFile { object: checkpoint.name(), path, at: 0, length, checksum, checked: length.saturating_sub(8) }
+        let checked = length.saturating_sub(8);
+        ObjectFile { object: checkpoint.name(), path, at: 0, length, checksum, checked, encoding: Encoding::Plain }
+    }
+
+    /// Returns the requests that copy a range of the content to its position in `file`.
+    pub fn parts(&self, range: Range<u64>, file: Arc<dyn File>) -> Vec<Part> {
+        let (table, to) = (SeekTable::of(self.encoding, self.length), Arc::new(FileTarget { file, start: self.at }));
+        let ranges = range.clone().step_by(REQUEST_BYTES as usize).map(|at| at..(at + REQUEST_BYTES).min(range.end));
+        ranges.map(|range| Part { object: self.object.clone(), range, table: table.clone(), to: to.clone() }).collect()
     }
 
     /// Returns true if the file has an intact copy of the object.

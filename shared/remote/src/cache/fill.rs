@@ -10,13 +10,15 @@ use maniac_store::{ORIGIN, Task};
 
 use super::origin::{self, Origin};
 use super::pack::{PartialPack, partial_in};
-use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::client::bucket::Bucket;
 use crate::client::fetch::{Part, fetch};
 use crate::error::{RemoteError, io};
 use crate::files::{self, host_disk};
 use crate::lock::lock_task;
 
 const REQUEST_BLOCKS: u64 = 128;
+/// Packs are verified and synced after this many bytes, while they are still in the page cache.
+const BATCH_BYTES: u64 = 256 << 20;
 
 const FETCHING: &str = "fetching the rest of the store";
 /// Receives the bytes downloaded so far and the total. Returning false cancels the download.
@@ -55,6 +57,34 @@ pub fn finish(bucket: &Bucket, packs: &[Arc<PartialPack>]) -> Result<(), RemoteE
     Ok(())
 }
 
+/// Downloads `parts` and all missing blocks of `packs`, and finishes the packs. Returns the number of
+/// bytes downloaded.
+pub fn complete(
+    bucket: &Bucket,
+    what: &'static str,
+    parts: Vec<Part>,
+    packs: &[Arc<PartialPack>],
+    progress: Progress<'_>,
+) -> Result<u64, RemoteError> {
+    let bytes = |parts: &[Part]| parts.iter().map(|part| part.range.end - part.range.start).sum::<u64>();
+    let (mut batches, mut batch) = (Vec::new(), (parts, Vec::new()));
+    for pack in packs {
+        if bytes(&batch.0) >= BATCH_BYTES {
+            batches.push(std::mem::take(&mut batch));
+        }
+        batch.0.extend(missing_parts(std::slice::from_ref(pack))?);
+        batch.1.push(pack.clone());
+    }
+    batches.push(batch);
+    let (arrived, total) = (Arc::new(AtomicU64::new(0)), batches.iter().map(|(parts, _)| bytes(parts)).sum());
+    for (parts, packs) in batches {
+        fetch(bucket, what, parts, &arrived, &|| progress(arrived.load(Relaxed), total))?;
+        finish(bucket, &packs)?;
+    }
+    progress(total, total);
+    Ok(total)
+}
+
 fn partial_packs(disk: &dyn Disk, store: &Path) -> Result<Vec<PathBuf>, RemoteError> {
     let dir = store.join("chunks");
     partial_in(disk, &dir).map_err(io(&dir, "list"))
@@ -82,12 +112,7 @@ pub fn fetch_missing(disk: &Arc<dyn Disk>, store: &Path, progress: Progress<'_>)
         pack => Some(pack.map(Arc::new).map_err(io(path, "open"))),
     };
     let packs = partial_packs(disk, store)?.iter().filter_map(open).collect::<Result<Vec<_>, _>>()?;
-    let parts = missing_parts(&packs)?;
-    let total = parts.iter().map(|part| part.range.end - part.range.start).sum();
-    let arrived = Arc::new(AtomicU64::new(0));
-    let should_continue: ShouldContinue<'_> = &|| progress(arrived.load(Relaxed), total);
-    fetch(&bucket, FETCHING, parts, &arrived, should_continue)?;
-    finish(&bucket, &packs)?;
+    let total = complete(&bucket, FETCHING, Vec::new(), &packs, progress)?;
     if partial_packs(disk, store)?.is_empty() {
         let (dir, path) = (store.join("chunks"), store.join(ORIGIN));
         files::sync_directory(disk, &dir)?;

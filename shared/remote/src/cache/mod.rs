@@ -23,5 +23,5 @@ pub use background::fetch_in_background;
 pub use disk::{disk_to_follow, disk_to_rebase, open_options, restored_disk, set_interrupt_check};
 #[cfg(test)]
 pub use fill::fetch_missing;
-pub use fill::{Progress, fetch_rest, finish, missing_ends, missing_parts};
+pub use fill::{Progress, complete, fetch_rest, missing_ends};
 pub use pack::{PartialPack, data_path, table_path};

@@ -11,14 +11,14 @@ use maniac_base::checksum;
 use maniac_disk::{Disk, File, Open};
 
 use crate::client::fetch::{Part, Target};
+use crate::client::seek_table::SeekTable;
 use crate::files::{checksum_of, ignore_missing};
-use crate::format::StoredPack;
 use crate::format::fields::{Fields, Put};
+use crate::format::{Encoding, StoredPack};
 
 /// The unit of downloading and eviction, in bytes.
 pub const BLOCK: u64 = 64 << 10;
 const MAGIC: [u8; 4] = *b"MPRT";
-const FORMAT: u32 = 1;
 /// The size of the table's header: magic, format, pack length, pack checksum and header checksum.
 pub const HEADER: usize = 32;
 /// Estimates the size of a pack's chunk index, which has 16 bytes per 64 well-compressed pages.
@@ -32,6 +32,7 @@ pub struct PartialPack {
     data: Box<dyn File>,
     table: Box<dyn File>,
     pack: StoredPack,
+    seek_table: Option<Arc<SeekTable>>,
     /// A bit for each block that this handle has downloaded or verified.
     verified: Box<[AtomicU64]>,
 }
@@ -71,12 +72,12 @@ impl PartialPack {
     /// Creates an empty partial pack, or reopens an earlier download of the same pack.
     pub fn create(disk: &dyn Disk, path: &Path, pack: StoredPack) -> io::Result<PartialPack> {
         match PartialPack::open(disk, path) {
-            Ok(found) if found.pack.checksum == pack.checksum && found.pack.length == pack.length => return Ok(found),
+            Ok(found) if found.object() == pack.name() && found.pack.length == pack.length => return Ok(found),
             _ => (),
         }
         disk.open(&data_path(path), Open::Replace)?.set_length(pack.length)?;
         let mut header = MAGIC.to_vec();
-        header.u32(FORMAT);
+        header.u32(format_of(pack.encoding));
         header.u64(pack.length);
         header.u64(pack.checksum);
         let sum = checksum(&header);
@@ -107,7 +108,8 @@ impl PartialPack {
         let pack = pack.ok_or_else(corrupt)?;
         let words = pack.length.div_ceil(BLOCK).div_ceil(64);
         let verified = (0..words).map(|_| AtomicU64::new(0)).collect();
-        Ok(PartialPack { path: path.to_owned(), data, table, pack, verified })
+        let seek_table = SeekTable::of(pack.encoding, pack.length);
+        Ok(PartialPack { path: path.to_owned(), data, table, pack, seek_table, verified })
     }
 
     pub fn data(&self) -> &dyn File {
@@ -219,7 +221,12 @@ impl PartialPack {
                 _ => runs.push(block..block + 1),
             }
         }
-        let part = |run| Part { object: self.object(), range: self.bytes_of(run), to: self.clone() };
+        let part = |run| Part {
+            object: self.object(),
+            range: self.bytes_of(run),
+            table: self.seek_table.clone(),
+            to: self.clone(),
+        };
         runs.into_iter().map(part).collect()
     }
 
@@ -255,10 +262,16 @@ fn sum_of(block: &[u8]) -> u64 {
     checksum(block).max(1)
 }
 
+/// Returns the format number of a table, which also records the encoding of the object.
+fn format_of(encoding: Encoding) -> u32 {
+    1 + encoding as u32
+}
+
 fn decode(header: &[u8; HEADER], number: u32) -> Option<StoredPack> {
     let mut fields = Fields(header);
-    let is_supported = fields.bytes(4)? == MAGIC && fields.u32()? == FORMAT;
+    let (is_supported, format) = (fields.bytes(4)? == MAGIC, fields.u32()?);
+    let encoding = [Encoding::Plain, Encoding::Zstd].into_iter().find(|encoding| format_of(*encoding) == format)?;
     let (length, sum) = (fields.u64()?, fields.u64()?);
     let is_intact = fields.u64()? == checksum(&header[..HEADER - 8]);
-    (is_supported && is_intact && length > 0).then_some(StoredPack { number, length, checksum: sum, mark: 0 })
+    (is_supported && is_intact && length > 0).then_some(StoredPack { number, length, checksum: sum, mark: 0, encoding })
 }

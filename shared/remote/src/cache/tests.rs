@@ -16,7 +16,7 @@ use super::pack::{BLOCK, PartialPack, data_path, table_path};
 use super::reader::{IS_INTERRUPTED, PartialFile, Reader};
 use crate::client::bucket::Bucket;
 use crate::client::fetch::fetch;
-use crate::format::StoredPack;
+use crate::format::{Encoding, StoredPack};
 
 const LENGTH: u64 = 40 * BLOCK + 777;
 
@@ -29,7 +29,8 @@ fn content() -> Vec<u8> {
 }
 
 fn begin(dir: &Path, bucket: &str, options: &str) -> (PathBuf, Arc<Bucket>, StoredPack) {
-    let pack = StoredPack { number: 7, length: LENGTH, checksum: checksum(&content()), mark: 0 };
+    let pack =
+        StoredPack { number: 7, length: LENGTH, checksum: checksum(&content()), mark: 0, encoding: Encoding::Plain };
     let path = dir.join("00000007.pack");
     PartialPack::create(&Os, &path, pack).unwrap();
     (path, Arc::new(Bucket::open(bucket, options).unwrap()), pack)

@@ -15,14 +15,18 @@ use object_store::path::Path;
 use object_store::{
     Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion, WriteMultipart,
 };
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
+use crate::client::content::Content;
 use crate::client::folder::Folder;
 use crate::client::location::{self, FetchMode, RemoteLocation};
 use crate::client::runtime::sync_await;
+use crate::client::seek_table::SeekTable;
 use crate::client::transport::CONCURRENT_PARTS;
 use crate::error::{RemoteError, reason};
 use crate::files::host_disk;
+use crate::format::Encoding;
 
 /// Before an object of this size is uploaded, a HEAD request checks whether it exists.
 const MIN_BYTES_FOR_HEAD: u64 = 1 << 20;
@@ -30,6 +34,7 @@ const MIN_BYTES_FOR_HEAD: u64 = 1 << 20;
 const PART: u64 = 8 << 20;
 /// Stays below S3's limit of 10,000 parts per object.
 const MAX_PARTS: u64 = 9_000;
+const WRITING: &str = "writing to object storage";
 
 /// A connection between the local machine and one store's prefix in object storage. Object names
 /// are relative to the prefix. A cancelled or failed write may still take effect.
@@ -41,10 +46,9 @@ pub struct Bucket {
     disk: Arc<dyn Disk>,
     requests: AtomicU64,
     sent: AtomicU64,
+    /// The completed and the total content bytes of the current upload or verification.
+    transfer: Mutex<(u64, u64)>,
 }
-
-/// Reads bytes of a file from an offset on.
-pub type ReadAt<'a> = &'a dyn Fn(u64, &mut [u8]) -> Result<(), RemoteError>;
 
 /// Polled during a wait. Returning false cancels the operation.
 pub type ShouldContinue<'a> = &'a dyn Fn() -> bool;
@@ -72,7 +76,14 @@ impl Bucket {
     pub(crate) fn open_on(disk: Arc<dyn Disk>, url: &str, options: &str) -> Result<Bucket, RemoteError> {
         let url = url.trim_end_matches('/').to_owned();
         let location = location::parse(&url, options)?;
-        Ok(Bucket { location, disk, url, requests: AtomicU64::new(0), sent: AtomicU64::new(0) })
+        Ok(Bucket {
+            location,
+            disk,
+            url,
+            requests: AtomicU64::new(0),
+            sent: AtomicU64::new(0),
+            transfer: Mutex::default(),
+        })
     }
 
     /// Returns the local disk that downloads are written to, which also supplies the clock.
@@ -111,6 +122,19 @@ impl Bucket {
     /// Returns the number of requests and of uploaded bytes since the bucket was opened.
     pub(crate) fn totals(&self) -> (u64, u64) {
         (self.requests.load(Relaxed), self.sent.load(Relaxed))
+    }
+
+    pub(crate) fn begin_transfer(&self, total_bytes: u64) {
+        *self.transfer.lock() = (0, total_bytes);
+    }
+
+    pub(crate) fn advance_transfer(&self, bytes: u64) {
+        self.transfer.lock().0 += bytes;
+    }
+
+    /// Returns the completed and the total bytes of a transfer that is unfinished.
+    pub(crate) fn transfer(&self) -> Option<(u64, u64)> {
+        Some(*self.transfer.lock()).filter(|(done, total)| done < total)
     }
 
     pub(crate) fn path(&self, name: &str) -> Path {
@@ -155,7 +179,7 @@ impl Bucket {
         future: impl Future<Output = T> + Send + 'static,
         should_continue: ShouldContinue<'_>,
     ) -> Result<T, RemoteError> {
-        let write = || self.wait("writing to object storage", future, should_continue);
+        let write = || self.wait(WRITING, future, should_continue);
         match self.folder() {
             Some(folder) => folder.write(name, write),
             None => write(),
@@ -250,62 +274,102 @@ impl Bucket {
         written.map(drop).map_err(|error| self.failed("writing", name, &error))
     }
 
-    /// Uploads `length` bytes from `read`. A large object is skipped if it already exists.
+    /// Returns true if an object exists, and its size fits `length` bytes of content.
+    pub(crate) fn has_whole(
+        &self,
+        name: &str,
+        length: u64,
+        encoding: Encoding,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<bool, RemoteError> {
+        let (storage, path) = (self.storage(), self.path(name));
+        let is_whole = async move {
+            match SeekTable::of(encoding, length) {
+                Some(table) => table.locate(&*storage, &path, 0..length).await.map(|range| range.is_some()),
+                None => storage.head(&path).await.map(|meta| meta.size == length),
+            }
+        };
+        match self.wait("reading from object storage", is_whole, should_continue)? {
+            Err(Error::NotFound { .. }) => Ok(false),
+            is_whole => is_whole.map_err(|error| self.failed("reading", name, &error)),
+        }
+    }
+
+    /// Uploads an object. A large one is skipped if it already exists.
     pub(crate) fn put_file(
         &self,
         name: &str,
-        length: u64,
-        read: ReadAt<'_>,
+        content: Content<'_>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         // An interrupted upload or another node may have written the object.
-        let (storage, path) = (self.storage(), self.path(name));
-        let exists = async move { storage.head(&path).await.is_ok_and(|meta| meta.size == length) };
-        if length >= MIN_BYTES_FOR_HEAD && self.wait("writing to object storage", exists, should_continue)? {
-            return Ok(());
+        let exists = || self.has_whole(name, content.length, content.encoding, should_continue);
+        match (content.length >= MIN_BYTES_FOR_HEAD).then(exists) {
+            Some(Ok(true)) => self.advance_transfer(content.length),
+            Some(Err(error @ RemoteError::Interrupted { .. })) => return Err(error),
+            _ => self.overwrite_file(name, content, should_continue)?,
         }
-        self.overwrite_file(name, length, read, should_continue)
+        Ok(())
     }
 
-    /// Like `put_file`, but replaces an existing object.
+    /// Like `put_file`, but replaces an existing object. At most `CONCURRENT_PARTS` parts are in
+    /// memory.
     pub(crate) fn overwrite_file(
         &self,
         name: &str,
-        length: u64,
-        read: ReadAt<'_>,
+        content: Content<'_>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
-        let part = PART.max(length.div_ceil(MAX_PARTS));
-        let piece = |at: u64| {
-            let mut bytes = vec![0; (length - at).min(part) as usize];
-            read(at, &mut bytes).map(|()| bytes)
-        };
-        let what = "writing to object storage";
-        let failed = |error: Error| self.failed("writing", name, &error);
-        if length <= part {
-            return self.put(name, piece(0)?, should_continue);
+        let part_bytes = PART.max(content.length.div_ceil(MAX_PARTS)) as usize;
+        let (mut upload, mut part) = (None, Vec::with_capacity(part_bytes.min(content.length as usize)));
+        content.encode(|bytes, content_bytes| {
+            let (fitting, rest) = bytes.split_at(bytes.len().min(part_bytes - part.len()));
+            part.extend_from_slice(fitting);
+            if !rest.is_empty() {
+                upload = Some(self.put_part(name, upload.take(), std::mem::take(&mut part), should_continue)?);
+                part.reserve_exact(part_bytes);
+                part.extend_from_slice(rest);
+            }
+            self.advance_transfer(content_bytes as u64);
+            if should_continue() { Ok(()) } else { Err(RemoteError::Interrupted { what: WRITING }) }
+        })?;
+        if upload.is_none() {
+            return self.put(name, part, should_continue);
         }
-        let (storage, path) = (self.storage(), self.path(name));
-        let begin = async move {
-            let parts = WriteMultipart::new_with_chunk_size(storage.put_multipart(&path).await?, part as usize);
-            Ok(MultipartUpload { parts: Some(parts), runtime: Handle::current() })
-        };
-        let mut upload = self.write(name, begin, should_continue)?.map_err(failed)?;
-        for at in (0..length).step_by(part as usize) {
-            let bytes = piece(at)?;
-            self.sent.fetch_add(bytes.len() as u64, Relaxed);
-            let send = async move {
-                upload.parts().wait_for_capacity(CONCURRENT_PARTS).await?;
-                upload.parts().put(Bytes::from(bytes));
-                Ok(upload)
-            };
-            upload = self.wait(what, send, should_continue)?.map_err(failed)?;
-        }
+        let mut upload = self.put_part(name, upload, part, should_continue)?;
         let finish = async move {
             upload.parts().wait_for_capacity(0).await?;
             upload.parts.take().expect("it is unfinished").finish().await
         };
-        self.write(name, finish, should_continue)?.map(drop).map_err(failed)
+        self.write(name, finish, should_continue)?.map(drop).map_err(|error| self.failed("writing", name, &error))
+    }
+
+    /// Starts to send a part, and waits until another one may follow. The first part begins the
+    /// upload, and determines the size of all parts but the last.
+    fn put_part(
+        &self,
+        name: &str,
+        upload: Option<MultipartUpload>,
+        part: Vec<u8>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<MultipartUpload, RemoteError> {
+        let failed = |error: Error| self.failed("writing", name, &error);
+        let (storage, path, part_bytes) = (self.storage(), self.path(name), part.len());
+        let begin = async move {
+            let parts = WriteMultipart::new_with_chunk_size(storage.put_multipart(&path).await?, part_bytes);
+            Ok(MultipartUpload { parts: Some(parts), runtime: Handle::current() })
+        };
+        let mut upload = match upload {
+            Some(upload) => upload,
+            None => self.write(name, begin, should_continue)?.map_err(failed)?,
+        };
+        self.sent.fetch_add(part_bytes as u64, Relaxed);
+        let send = async move {
+            upload.parts().put(Bytes::from(part));
+            upload.parts().wait_for_capacity(CONCURRENT_PARTS).await?;
+            Ok(upload)
+        };
+        self.wait(WRITING, send, should_continue)?.map_err(failed)
     }
 
     /// Returns the directory of a `file://` bucket.

@@ -7,13 +7,18 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use maniac_base::Kind;
+use maniac_disk::File;
 use object_store::path::Path;
 use object_store::{Error, GetOptions, GetResultPayload, ObjectStore, ObjectStoreExt};
 
 use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::client::seek_table::SeekTable;
 use crate::error::{RemoteError, reason};
+use crate::format::seekable::{FRAME_BYTES, decompress, frame_length};
 
 const CONCURRENT_REQUESTS: usize = 8;
 /// The size of a write to the target: whole pack blocks, and small enough for the CPU cache.
@@ -26,15 +31,19 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The timeout for checking the length of an object after a failed read.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
 const SHORTER: &str = "the object is shorter than expected";
+const MISMATCH: &str = "it does not match its checksum";
 
-/// Receives downloaded bytes, with their offset in the object.
+/// Receives downloaded bytes, with their offset in the object's content.
 pub trait Target: Send + Sync {
     fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()>;
 }
 
 pub struct Part {
     pub object: String,
+    /// A range of the object's content.
     pub range: Range<u64>,
+    /// The seek table, if the object is compressed.
+    pub table: Option<Arc<SeekTable>>,
     pub to: Arc<dyn Target>,
 }
 
@@ -52,9 +61,20 @@ pub fn fetch(
         let one = |(path, part): (Path, Part)| {
             let (storage, arrived) = (storage.clone(), arrived.clone());
             async move {
-                let Part { object, range, to } = part;
-                let download = Download { storage: &*storage, path, rest: range, to: &*to, arrived: &arrived };
-                download.run().await.map_err(|(kind, reason)| (object, kind, reason))
+                let Part { object, range, table, to } = part;
+                let download = Download {
+                    storage: &*storage,
+                    path,
+                    table: table.as_deref(),
+                    rest: range,
+                    to: &*to,
+                    arrived: &arrived,
+                };
+                let result = download.run().await;
+                if let (Err(_), Some(table)) = (&result, &table) {
+                    table.invalidate().await;
+                }
+                result.map_err(|(kind, reason)| (object, kind, reason))
             }
         };
         stream::iter(named).map(one).buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await
@@ -71,6 +91,7 @@ pub fn fetch(
 struct Download<'a> {
     storage: &'a dyn ObjectStore,
     path: Path,
+    table: Option<&'a SeekTable>,
     /// The range that has not been written to the target yet.
     rest: Range<u64>,
     to: &'a dyn Target,
@@ -80,6 +101,7 @@ struct Download<'a> {
 enum Failure {
     Remote(Error),
     Local(io::Error),
+    Corrupt(&'static str),
 }
 
 impl Download<'_> {
@@ -90,16 +112,20 @@ impl Download<'_> {
             match self.request().await {
                 Ok(()) if self.rest.is_empty() => return Ok(()),
                 Ok(()) => return Err((Kind::Corrupt, SHORTER.into())),
+                Err(Failure::Corrupt(reason)) => return Err((Kind::Corrupt, reason.into())),
                 Err(Failure::Local(error)) => return Err((Kind::of_io(&error), error.to_string())),
                 Err(Failure::Remote(Error::NotFound { .. })) => {
                     return Err((Kind::NotFound, "the object does not exist".into()));
                 }
+                Err(Failure::Remote(_)) if self.rest.is_empty() => return Ok(()),
                 // An attempt that made progress does not count.
-                Err(Failure::Remote(_)) if self.rest.start > start && !self.rest.is_empty() => continue,
+                Err(Failure::Remote(_)) if self.rest.start > start => continue,
                 Err(Failure::Remote(error)) if tried == MAX_ATTEMPTS || !is_refusal(&error) => {
                     // A range past the end gives a generic error, so check for a truncated object.
                     return Err(match tokio::time::timeout(HEAD_TIMEOUT, self.storage.head(&self.path)).await {
-                        Ok(Ok(meta)) if meta.size < self.rest.end => (Kind::Corrupt, SHORTER.into()),
+                        Ok(Ok(meta)) if self.table.is_none() && meta.size < self.rest.end => {
+                            (Kind::Corrupt, SHORTER.into())
+                        }
                         _ => (Kind::Unavailable, reason(&error)),
                     });
                 }
@@ -114,13 +140,10 @@ impl Download<'_> {
 
     /// Requests the remaining range once, and writes it as it arrives.
     async fn request(&mut self) -> Result<(), Failure> {
-        let options = GetOptions::new().with_range(Some(self.rest.clone()));
-        let answer = self.storage.get_opts(&self.path, options).await.map_err(Failure::Remote)?;
-        let mut body = match answer.payload {
-            GetResultPayload::Stream(body) => body,
-            // As a stream, a file would come in pieces of a few KiB.
-            GetResultPayload::File(..) => stream::once(answer.bytes()).boxed(),
-        };
+        if let Some(table) = self.table {
+            return self.request_frames(table).await;
+        }
+        let mut body = self.get(Some(self.rest.clone())).await?;
         let mut piece = Vec::with_capacity(self.next_length());
         while let Some(bytes) = body.try_next().await.map_err(Failure::Remote)? {
             let mut bytes = &bytes[..];
@@ -128,13 +151,66 @@ impl Download<'_> {
                 let taken = bytes.split_off(..bytes.len().min(self.next_length() - piece.len()));
                 piece.extend_from_slice(taken.expect("there are so many"));
                 if piece.len() == self.next_length() {
-                    self.to.put(self.rest.start, &piece).map_err(Failure::Local)?;
-                    self.arrived.fetch_add(piece.len() as u64, Relaxed);
-                    self.rest.start += piece.len() as u64;
+                    self.deliver(&piece)?;
                     piece.clear();
                 }
             }
         }
+        Ok(())
+    }
+
+    /// Like `request`, for a compressed object. Only a request for some of the frames needs the table.
+    async fn request_frames(&mut self, table: &SeekTable) -> Result<(), Failure> {
+        let range = if self.rest.start < FRAME_BYTES && self.rest.end.next_multiple_of(FRAME_BYTES) >= table.length {
+            None
+        } else {
+            let range = table.locate(self.storage, &self.path, self.rest.clone()).await.map_err(Failure::Remote)?;
+            Some(range.ok_or(Failure::Corrupt("its seek table is corrupt"))?)
+        };
+        let (mut body, mut buffer) = (self.get(range).await?, Vec::new());
+        while let Some(bytes) = body.try_next().await.map_err(Failure::Remote)? {
+            if self.rest.is_empty() {
+                continue;
+            }
+            buffer.extend_from_slice(&bytes);
+            while let Some(length) = frame_length(&buffer).filter(|_| !self.rest.is_empty()) {
+                let start = self.rest.start / FRAME_BYTES * FRAME_BYTES;
+                let end = table.length.min(start + FRAME_BYTES);
+                let content = decompress(&buffer[..length]).filter(|content| content.len() as u64 == end - start);
+                let wanted = (self.rest.start - start) as usize..(self.rest.end.min(end) - start) as usize;
+                self.deliver(&content.ok_or(Failure::Corrupt(MISMATCH))?[wanted])?;
+                buffer.drain(..length);
+            }
+            if !self.rest.is_empty() && buffer.len() as u64 > 2 * FRAME_BYTES {
+                return Err(Failure::Corrupt(MISMATCH));
+            }
+        }
+        Ok(())
+    }
+
+    /// Requests a range of the stored bytes, or all of them.
+    async fn get(&self, range: Option<Range<u64>>) -> Result<BoxStream<'static, Result<Bytes, Error>>, Failure> {
+        let options = GetOptions::new().with_range(range);
+        let answer = self.storage.get_opts(&self.path, options).await.map_err(Failure::Remote)?;
+        let file = match answer.payload {
+            GetResultPayload::Stream(body) => return Ok(body),
+            // The library would read a file as a whole, or in pieces of a few KiB.
+            GetResultPayload::File(file, _) => Arc::new(file),
+        };
+        let end = answer.range.end;
+        let read = move |at: u64| {
+            let (file, mut bytes) = (file.clone(), vec![0; (end - at).min(PIECE) as usize]);
+            let read = tokio::task::spawn_blocking(move || file.read_exact_at(&mut bytes, at).map(|()| bytes.into()));
+            async { read.await?.map_err(|source| Error::Generic { store: "folder", source: source.into() }) }
+        };
+        Ok(stream::iter(answer.range.step_by(PIECE as usize)).then(read).boxed())
+    }
+
+    /// Writes the next bytes of the range to the target.
+    fn deliver(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.to.put(self.rest.start, bytes).map_err(Failure::Local)?;
+        self.arrived.fetch_add(bytes.len() as u64, Relaxed);
+        self.rest.start += bytes.len() as u64;
         Ok(())
     }
 

@@ -9,7 +9,8 @@ use maniac_store::{LogPiece, LogPosition};
 use crate::client::bucket::{Bucket, ListedObject, ObjectVersion, ShouldContinue};
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
-use crate::format::{Index, ROOT_NAME, Root, StoredPiece, index_name, is_index};
+use crate::format::seekable::decompress_object;
+use crate::format::{Encoding, Index, ROOT_NAME, Root, StoredPiece, index_name, is_index};
 
 pub struct Salvaged {
     pub state: BucketState,
@@ -110,10 +111,14 @@ fn next_piece(
         let names: Vec<String> =
             objects.iter().map(|object| &object.name).filter(|name| name.starts_with(&prefix)).cloned().collect();
         let intact = |(bytes, name): (Option<Bytes>, &String)| {
-            bytes.filter(|bytes| name.ends_with(&format!("-{:016x}", checksum(bytes))))
+            let (bytes, encoding) = match name.ends_with(Encoding::Zstd.suffix()) {
+                true => (decompress_object(&bytes?)?.into(), Encoding::Zstd),
+                false => (bytes?, Encoding::Plain),
+            };
+            name.ends_with(&format!("-{:016x}{}", checksum(&bytes), encoding.suffix())).then_some((bytes, encoding))
         };
-        let found: Vec<Bytes> =
-            bucket.get_all(names.clone(), should_continue)?.into_iter().zip(&names).filter_map(intact).collect();
+        let (found, encodings): (Vec<Bytes>, Vec<Encoding>) =
+            bucket.get_all(names.clone(), should_continue)?.into_iter().zip(&names).filter_map(intact).unzip();
         // A compressed segment supersedes its pieces, some of which may have been deleted.
         if let Some((footer, file)) =
             found.iter().filter(|_| start == 0).find_map(|file| Some((footer_of(file)?, file)))
@@ -121,15 +126,17 @@ fn next_piece(
             let agree = found.iter().all(|other| is_same_segment(file, other));
             return Ok(agree.then(|| StoredPiece::compressed(segment, &footer, file)));
         }
-        // An interrupted upload may have left a prefix of the piece that the next upload sent.
-        let Some(longest) = found.iter().max_by_key(|bytes| bytes.len()) else { continue };
+        // An interrupted upload or a merge may have left a prefix of a piece.
+        let Some((longest, encoding)) = found.iter().zip(encodings).max_by_key(|(bytes, _)| bytes.len()) else {
+            continue;
+        };
         let last = match longest.get(HEADER.saturating_sub(start) as usize..) {
             Some([]) => Some((Version(segment.0.saturating_sub(1)), 0)),
             entries => entries.and_then(last_entry).map(|last| (last.version, last.time_ms)),
         };
         return Ok(last.filter(|_| found.iter().all(|bytes| longest.starts_with(bytes))).map(|(last, time_ms)| {
             let piece = LogPiece { segment, start, end: start + longest.len() as u64, last, time_ms };
-            StoredPiece::uncompressed(piece, checksum(longest))
+            StoredPiece { encoding, ..StoredPiece::uncompressed(piece, checksum(longest)) }
         }));
     }
     Ok(None)

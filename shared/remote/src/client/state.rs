@@ -181,13 +181,14 @@ impl BucketState {
         later.take_while(|stored| stored.piece.segment == segment && segment < self.root.end.segment).copied().collect()
     }
 
-    /// Replaces the pieces of a segment with one object, and turns them into garbage. The caller must
-    /// write the index.
-    pub fn replace_segment(&mut self, whole: StoredPiece) {
-        let (pieces, segment) = (&mut self.index.pieces, whole.piece.segment);
+    /// Replaces the pieces that `whole` covers, and turns them into garbage. The caller must write the
+    /// index.
+    pub fn replace_pieces(&mut self, whole: StoredPiece) {
+        let (pieces, LogPiece { segment, start, end, .. }) = (&mut self.index.pieces, whole.piece);
         pieces.append(&mut self.root.pieces);
-        let start = pieces.partition_point(|stored| stored.piece.segment < segment);
-        let end = pieces.partition_point(|stored| stored.piece.segment <= segment);
+        let [start, end] = [start, end].map(|offset| {
+            pieces.partition_point(|stored| (stored.piece.segment, stored.piece.start) < (segment, offset))
+        });
         self.index.garbage.extend(pieces.splice(start..end, [whole]).map(|old| (STILL_REFERENCED, old.name())));
     }
 
@@ -225,6 +226,7 @@ impl BucketState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::Encoding;
 
     fn publish(bucket: &Bucket, state: &mut BucketState) {
         state.write_index(bucket, &|| true).unwrap();
@@ -243,7 +245,8 @@ mod tests {
             let (segment, time_ms) = (Version(n * 1000), n as i64);
             let piece = |at: u64| LogPiece { segment, start: at, end: at + 1, last: Version(segment.0 + at), time_ms };
             state.root.pieces.extend((0..1000).map(|at| StoredPiece::uncompressed(piece(at), at)));
-            let packs = vec![StoredPack { number: n as u32, length: 1, checksum: 2, mark: 0 }];
+            let packs =
+                vec![StoredPack { number: n as u32, length: 1, checksum: 2, mark: 0, encoding: Encoding::Plain }];
             state.index.checkpoints.push(StoredCheckpoint {
                 version: segment,
                 time_ms,

@@ -4,10 +4,10 @@ use maniac_base::{Version, checksum};
 use maniac_store::LogPiece;
 
 use super::fields::{Fields, Put};
-use super::objects::StoredPiece;
+use super::objects::{Encoding, StoredPiece};
 
 /// The format that this build writes, and the highest one that it reads.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
 
 /// Returns the checksum at the end of a root, index or manifest, which identifies the object. A CRC
 /// over all bytes, including this one, would be the same for every object.
@@ -49,6 +49,11 @@ pub fn with_checksum(mut out: Vec<u8>) -> Vec<u8> {
     out
 }
 
+pub fn encoding(format: u32, fields: &mut Fields<'_>) -> Option<Encoding> {
+    let byte = if format < 4 { 0 } else { fields.bytes(1)?[0] };
+    [Encoding::Plain, Encoding::Zstd].into_iter().find(|encoding| *encoding as u8 == byte)
+}
+
 const PIECE: usize = 40;
 
 pub fn put_piece(out: &mut Vec<u8>, piece: &LogPiece) {
@@ -71,6 +76,7 @@ pub fn put_pieces(out: &mut Vec<u8>, pieces: &[StoredPiece]) {
         put_piece(out, &stored.piece);
         out.u64(stored.checksum);
         out.u64(stored.compressed_bytes.unwrap_or(0));
+        out.push(stored.encoding as u8);
     }
 }
 
@@ -78,7 +84,8 @@ pub fn pieces(format: u32, fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> 
     let stored = |fields: &mut Fields<'_>| {
         let (piece, checksum) = (piece(fields)?, fields.u64()?);
         let compressed_bytes = Some(if format < 3 { 0 } else { fields.u64()? }).filter(|bytes| *bytes > 0);
-        (compressed_bytes.is_none() || piece.start == 0).then_some(StoredPiece { piece, checksum, compressed_bytes })
+        let stored = StoredPiece { piece, checksum, compressed_bytes, encoding: encoding(format, fields)? };
+        (compressed_bytes.is_none() || piece.start == 0).then_some(stored)
     };
     let count = fields.count(PIECE + 8)?;
     (0..count).map(|_| stored(fields)).collect()

@@ -2,7 +2,7 @@
 
 use maniac_base::Version;
 
-use super::codec::{DecodeError, FORMAT, TRUNCATED, open, pieces, put_pieces, with_checksum};
+use super::codec::{DecodeError, FORMAT, TRUNCATED, encoding, open, pieces, put_pieces, with_checksum};
 use super::fields::{Fields, Put};
 use super::objects::{Archive, StoredCheckpoint, StoredPack, StoredPiece};
 
@@ -47,6 +47,7 @@ impl Index {
                 out.u64(pack.length);
                 out.u64(pack.checksum);
                 out.u64(pack.mark);
+                out.push(pack.encoding as u8);
             }
         }
         put_pieces(&mut out, &self.pieces[pieces..]);
@@ -81,7 +82,8 @@ impl Index {
             let count = fields.count(28)?;
             let packs = (0..count).map(|_| {
                 let (number, length) = (fields.u32()?, fields.u64()?);
-                Some(StoredPack { number, length, checksum: fields.u64()?, mark: fields.u64()? })
+                let (checksum, mark) = (fields.u64()?, fields.u64()?);
+                Some(StoredPack { number, length, checksum, mark, encoding: encoding(format, fields)? })
             });
             let packs = packs.collect::<Option<Vec<_>>>()?;
             Some(StoredCheckpoint { version, time_ms, segment, length, checksum, packs })

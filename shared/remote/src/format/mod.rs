@@ -6,10 +6,11 @@ mod index;
 pub mod key_file;
 mod objects;
 mod root;
+pub mod seekable;
 #[cfg(test)]
 mod tests;
 
 pub use codec::{DecodeError, FORMAT, own_checksum};
 pub use index::Index;
-pub use objects::{Archive, FOREIGN, StoredCheckpoint, StoredPack, StoredPiece, index_name, is_index};
+pub use objects::{Archive, Encoding, FOREIGN, StoredCheckpoint, StoredPack, StoredPiece, index_name, is_index};
 pub use root::{ROOT_NAME, Root};

@@ -4,6 +4,24 @@ use maniac_base::{Version, checksum};
 use maniac_log::Footer;
 use maniac_store::LogPiece;
 
+/// The form in which an object holds its content. Lengths and checksums are those of the content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encoding {
+    Plain = 0,
+    /// Zstandard's seekable format.
+    Zstd = 1,
+}
+
+impl Encoding {
+    /// Returns the text that follows the checksum in an object's name.
+    pub fn suffix(self) -> &'static str {
+        match self {
+            Encoding::Plain => "",
+            Encoding::Zstd => ".zst",
+        }
+    }
+}
+
 /// A byte range of a log segment, or a whole compressed segment, stored as an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredPiece {
@@ -12,28 +30,34 @@ pub struct StoredPiece {
     pub checksum: u64,
     /// The length of the object, if it is a compressed segment.
     pub compressed_bytes: Option<u64>,
+    pub encoding: Encoding,
 }
 
 impl StoredPiece {
     pub fn uncompressed(piece: LogPiece, checksum: u64) -> StoredPiece {
-        StoredPiece { piece, checksum, compressed_bytes: None }
+        StoredPiece { piece, checksum, compressed_bytes: None, encoding: Encoding::Plain }
     }
 
     /// Describes the file of a compressed segment.
     pub fn compressed(segment: Version, footer: &Footer, file: &[u8]) -> StoredPiece {
         let piece =
             LogPiece { segment, start: 0, end: footer.original_bytes, last: footer.last, time_ms: footer.time_ms };
-        StoredPiece { piece, checksum: checksum(file), compressed_bytes: Some(file.len() as u64) }
+        StoredPiece {
+            piece,
+            checksum: checksum(file),
+            compressed_bytes: Some(file.len() as u64),
+            encoding: Encoding::Plain,
+        }
     }
 
-    /// Returns the length of the object in bytes.
+    /// Returns the length of the object's content in bytes.
     pub fn length(&self) -> u64 {
         self.compressed_bytes.unwrap_or(self.piece.end - self.piece.start)
     }
 
     pub fn name(&self) -> String {
         let LogPiece { segment, start, .. } = self.piece;
-        format!("log/{:016x}/{start:016x}-{:016x}", segment.0, self.checksum)
+        format!("log/{:016x}/{start:016x}-{:016x}{}", segment.0, self.checksum, self.encoding.suffix())
     }
 }
 
@@ -45,6 +69,7 @@ pub struct StoredPack {
     pub checksum: u64,
     /// The fingerprint of the writer's local file (see `LocalFile::mark`), or `FOREIGN`.
     pub mark: u64,
+    pub encoding: Encoding,
 }
 
 /// The mark of a pack that the writer's store lacks: another node or a rebase has produced it.
@@ -52,7 +77,7 @@ pub const FOREIGN: u64 = 0;
 
 impl StoredPack {
     pub fn name(&self) -> String {
-        format!("chunks/{:08x}-{:016x}.pack", self.number, self.checksum)
+        format!("chunks/{:08x}-{:016x}{}.pack", self.number, self.checksum, self.encoding.suffix())
     }
 }
 

@@ -6,6 +6,7 @@ use maniac_store::{LogPiece, LogPosition};
 use super::codec::{DecodeError, FORMAT, TRUNCATED, open, piece, pieces, put_piece, put_pieces, with_checksum};
 use super::fields::{Fields, Put};
 use super::objects::StoredPiece;
+use super::seekable::{compress, decompress};
 
 const ROOT: [u8; 4] = *b"MRMT";
 pub const ROOT_NAME: &str = "root";
@@ -32,6 +33,8 @@ pub struct Root {
     pub pieces: Vec<StoredPiece>,
     /// The last piece of the log with its bytes, if it is small enough to be inlined.
     pub tail: Option<(LogPiece, Vec<u8>)>,
+    /// The compressed bytes that all uploads of this tail have sent, while it was growing.
+    pub tail_sent: u32,
 }
 
 impl Root {
@@ -49,7 +52,22 @@ impl Root {
             key,
             pieces: Vec::new(),
             tail: None,
+            tail_sent: 0,
         }
+    }
+
+    /// Returns `tail_sent` if `piece` starts with the tail, and otherwise 0.
+    pub fn sent_of(&self, piece: &LogPiece) -> u32 {
+        match &self.tail {
+            Some((tail, _)) if (tail.segment, tail.start) == (piece.segment, piece.start) => self.tail_sent,
+            _ => 0,
+        }
+    }
+
+    /// Replaces the tail, and counts its upload.
+    pub fn set_tail(&mut self, tail: Option<(LogPiece, Vec<u8>)>) {
+        self.tail_sent = tail.as_ref().map_or(0, |(piece, bytes)| self.sent_of(piece) + compress(bytes).len() as u32);
+        self.tail = tail;
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -70,12 +88,14 @@ impl Root {
         out.u32(self.key.len() as u32);
         out.extend_from_slice(&self.key);
         put_pieces(&mut out, &self.pieces);
+        out.u32(self.tail_sent);
         match &self.tail {
             None => out.u32(0),
             Some((piece, bytes)) => {
-                out.u32(bytes.len() as u32);
+                let frame = compress(bytes);
+                out.u32(frame.len() as u32);
                 put_piece(&mut out, piece);
-                out.extend_from_slice(bytes);
+                out.extend_from_slice(&frame);
             }
         }
         with_checksum(out)
@@ -96,13 +116,15 @@ impl Root {
         let length = fields.count(1)?;
         let key = fields.bytes(length)?.to_vec();
         let pieces = pieces(format, fields)?;
+        let tail_sent = if format < 4 { 0 } else { fields.u32()? };
         let tail = match fields.count(1)? {
             0 => None,
             length => {
-                let piece = piece(fields).filter(|piece| piece.end - piece.start == length as u64)?;
-                Some((piece, fields.bytes(length)?.to_vec()))
+                let (piece, stored) = (piece(fields)?, fields.bytes(length)?);
+                let bytes = if format < 4 { Some(stored.to_vec()) } else { decompress(stored) };
+                Some((piece, bytes.filter(|bytes| piece.end - piece.start == bytes.len() as u64)?))
             }
         };
-        Some(Root { store, writer, number, written_ms, end, time_ms, last, index, key, pieces, tail })
+        Some(Root { store, writer, number, written_ms, end, time_ms, last, index, key, pieces, tail, tail_sent })
     }
 }

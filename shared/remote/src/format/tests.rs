@@ -8,8 +8,8 @@ use super::*;
 
 fn example() -> (Root, Index) {
     let piece = LogPiece { segment: Version(1), start: 0, end: 5, last: Version(7), time_ms: 9 };
-    let stored = StoredPiece { piece, checksum: 11, compressed_bytes: Some(3) };
-    let pack = StoredPack { number: 1, length: 96, checksum: 5, mark: 6 };
+    let stored = StoredPiece { piece, checksum: 11, compressed_bytes: Some(3), encoding: Encoding::Plain };
+    let pack = StoredPack { number: 1, length: 96, checksum: 5, mark: 6, encoding: Encoding::Zstd };
     let checkpoint = StoredCheckpoint {
         version: Version(4),
         time_ms: 8,
@@ -37,6 +37,7 @@ fn example() -> (Root, Index) {
         key: vec![9; 120],
         pieces: vec![stored],
         tail: Some((piece, vec![1, 2, 3, 4, 5])),
+        tail_sent: 18,
     };
     (root, index)
 }
@@ -47,8 +48,8 @@ fn reads_what_it_wrote() {
     assert_eq!(Root::decode(&root.encode()).unwrap(), root);
     assert_eq!(Index::decode(&index.encode(root.store)).unwrap(), (root.store, index));
     let mut newer = root.encode();
-    newer[4] = 4;
-    assert_eq!(Root::decode(&newer).unwrap_err(), DecodeError::NewerFormat(4));
+    newer[4] = 5;
+    assert_eq!(Root::decode(&newer).unwrap_err(), DecodeError::NewerFormat(5));
 }
 
 #[test]

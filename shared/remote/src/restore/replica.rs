@@ -20,10 +20,10 @@ use maniac_log::{LogError, Segment};
 use maniac_store::{GivenKey, KeyChoice, LogPiece, LogPosition, OpenOptions, Store, StoreError, Task, TaskLock};
 use parking_lot::Mutex;
 
-use crate::cache::download::{FileTarget, ObjectFile, download, manifest_path, prepare_missing};
+use crate::cache::download::{ObjectFile, download, manifest_path, prepare_missing};
 use crate::cache::{PartialPack, disk_to_follow, open_options};
 use crate::client::bucket::{Bucket, ShouldContinue};
-use crate::client::fetch::{Part, fetch};
+use crate::client::fetch::fetch;
 use crate::client::location::FetchMode;
 use crate::client::state::BucketState;
 use crate::error::{RemoteError, io};
@@ -37,7 +37,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The number of checkpoints kept. A process that is opening the store may still use the older one.
 const CHECKPOINTS: usize = 2;
-const REQUEST_BYTES: u64 = 8 << 20;
 
 /// Returns true if `name` is a bucket URL rather than a path.
 pub fn is_url(name: &str) -> bool {
@@ -322,11 +321,9 @@ impl Follower {
                 let segment = self.download_compressed(store, stored, should_continue)?;
                 return Ok(segment.decompress(from..piece.end, &mut write).map_err(StoreError::from)?);
             }
-            Source::Object(stored) => stored.name(),
+            Source::Object(stored) => ObjectFile::piece(stored, path.to_owned()),
         };
-        let to = Arc::new(FileTarget { file, start: piece.start });
-        let ranges = (start..end).step_by(REQUEST_BYTES as usize).map(|at| at..(at + REQUEST_BYTES).min(end));
-        let parts = ranges.map(|range| Part { object: object.clone(), range, to: to.clone() }).collect();
+        let parts = object.parts(start..end, file.into());
         fetch(&self.bucket, "following the bucket", parts, &Arc::default(), should_continue)
     }
 

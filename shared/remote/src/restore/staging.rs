@@ -274,9 +274,7 @@ fn assemble(
     let packs = prepare_packs(disk, staging, &Vec::from_iter(packs.into_values()))?;
     let fetches_all = fetch == FetchMode::Now;
     download(bucket, &objects, &packs, fetches_all, progress)?;
-    if fetches_all {
-        cache::finish(bucket, &packs)?;
-    } else if follows || !packs.is_empty() {
+    if !fetches_all && (follows || !packs.is_empty()) {
         origin::remember(bucket);
         origin::write(staging, bucket, follows)?;
     }

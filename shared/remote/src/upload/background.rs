@@ -5,6 +5,7 @@
 //!
 //! The lock order is `Upload::uploader`, then `Task::Upload`, then `RUNNING`.
 
+use std::cell::Cell;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, LazyLock, Weak};
@@ -33,8 +34,10 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 const URGENT_BACKOFF: Duration = Duration::from_secs(1);
 /// How long the last connection that closes waits for a bucket that is silent or keeps failing.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long it waits for the upload of another process, whose progress it cannot observe.
+/// How long it waits for the upload of another process that sends nothing.
 const OTHER_PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval at which a long upload saves the number of bytes that it has sent.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The name of the operation in an `Interrupted` error.
 const WAITING: &str = "waiting for an upload";
 
@@ -244,6 +247,12 @@ pub fn wait(
             store.upload_state().progress().is_ok_and(|now| now.version > shipped.version)
         })?;
     }
+}
+
+/// Returns the completed and the total bytes of the log or checkpoint that this process is uploading,
+/// or of its verification. Both are 0 if there is no such work.
+pub fn transfer_progress(store: &Arc<Store>) -> (u64, u64) {
+    running(store).and_then(|upload| upload.bucket.transfer()).unwrap_or_default()
 }
 
 /// Deletes the objects that have been unreferenced for an hour. A `dry_run` only lists them.
@@ -460,13 +469,17 @@ impl Upload {
     fn drain(&self, store: &Arc<Store>, head: Version) -> Result<(), RemoteError> {
         let refused = |reason: &str| Err(RemoteError::Refused { reason: reason.into() });
         let is_alive = || !self.bucket.is_silent_for(CLOSE_TIMEOUT);
-        let (start, failures, mut failing_since) = (Instant::now(), store.upload_state().progress()?.failures, None);
+        let UploadProgress { failures, mut bytes, .. } = store.upload_state().progress()?;
+        let (mut progressed_at, mut failing_since) = (Instant::now(), None);
         loop {
             let sent = lock(&self.uploader, WAITING, &is_alive).and_then(|mut uploader| {
                 let writes = is_uploader(store) || uploader.read_owned(&is_alive).is_ok();
                 self.send(store, &mut uploader, writes, &is_alive).map(|_| writes)
             });
             let shipped = store.upload_state().progress()?;
+            if shipped.bytes != bytes {
+                (bytes, progressed_at) = (shipped.bytes, Instant::now());
+            }
             let keeps_failing = (sent.is_err() || shipped.failures > failures)
                 && failing_since.get_or_insert_with(Instant::now).elapsed() > CLOSE_TIMEOUT;
             match sent {
@@ -475,7 +488,7 @@ impl Upload {
                 Err(error) if keeps_failing => return Err(error),
                 _ if shipped.refused || keeps_failing => return refused(&shipped.error.unwrap_or_default()),
                 Ok(false) => return refused("only the leader uploads, and this node cannot reach one"),
-                Ok(true) if start.elapsed() > OTHER_PROCESS_TIMEOUT => {
+                Ok(true) if progressed_at.elapsed() > OTHER_PROCESS_TIMEOUT => {
                     return refused("another process is still uploading");
                 }
                 Ok(true) => self.bucket.disk().sleep(MIN_BACKOFF / 10),
@@ -558,7 +571,15 @@ impl Upload {
         if !writes && uploader.has_seen_another() {
             store.upload_state().clear_rebase_directory();
         }
-        let sent = observed.unwrap_or_else(|| uploader.flush(store, before.version, should_continue).map(Some));
+        let reported_at = Cell::new(Instant::now());
+        let report = || {
+            if reported_at.get().elapsed() >= REPORT_INTERVAL {
+                reported_at.set(Instant::now());
+                report_sent_bytes(store, before.bytes + self.bucket.totals().1 - bytes);
+            }
+            should_continue()
+        };
+        let sent = observed.unwrap_or_else(|| uploader.flush(store, before.version, &report).map(Some));
         let now = uploader.bucket().totals();
         let totals = UploadProgress {
             requests: before.requests + now.0 - requests,
@@ -618,6 +639,17 @@ impl Upload {
                 Err(error)
             }
         }
+    }
+}
+
+/// Shows all processes that an upload advances. The caller holds the upload lock.
+fn report_sent_bytes(store: &Store, bytes: u64) {
+    let state = store.upload_state();
+    if let Ok(progress) = state.progress()
+        && progress.bytes != bytes
+        && let Err(error) = state.set_progress(&UploadProgress { bytes, ..progress })
+    {
+        tracing::debug!(%error, "cannot save the progress of the upload");
     }
 }
 

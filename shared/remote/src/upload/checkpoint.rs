@@ -8,6 +8,7 @@ use maniac_store::{CheckpointFiles, Store};
 
 use crate::cache::download::{manifest_path, pack_path};
 use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::client::content::Content;
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
 use crate::format::{FOREIGN, StoredCheckpoint, StoredPack, own_checksum};
@@ -146,10 +147,13 @@ impl Outgoing {
         files: &CheckpointFiles,
         should_continue: ShouldContinue<'_>,
     ) -> Result<StoredCheckpoint, RemoteError> {
+        bucket.begin_transfer(self.bytes());
         let Outgoing { manifest, uploaded: mut packs, new } = self;
         for (number, mark, file) in new {
-            let pack = StoredPack { number, length: file.length, checksum: file.checksum()?, mark };
-            bucket.put_file(&pack.name(), pack.length, &|at, bytes| file.read(at, bytes), should_continue)?;
+            let read = |at: u64, bytes: &mut [u8]| file.read(at, bytes);
+            let content @ Content { length, encoding, .. } = Content::compressible(file.length, &read)?;
+            let pack = StoredPack { number, length, checksum: file.checksum()?, mark, encoding };
+            bucket.put_file(&pack.name(), content, should_continue)?;
             packs.push(pack);
         }
         packs.sort_unstable_by_key(|pack| pack.number);
@@ -158,7 +162,11 @@ impl Outgoing {
         let (length, checksum) = (manifest.length, own_checksum(&sum));
         let CheckpointFiles { version, time_ms, segment, .. } = *files;
         let checkpoint = StoredCheckpoint { version, time_ms, segment, length, checksum, packs };
-        bucket.put_file(&checkpoint.name(), length, &|at, bytes| manifest.read(at, bytes), should_continue)?;
+        bucket.put_file(
+            &checkpoint.name(),
+            Content::plain(length, &|at, bytes| manifest.read(at, bytes)),
+            should_continue,
+        )?;
         Ok(checkpoint)
     }
 }

@@ -1,17 +1,50 @@
-//! Replaces the log pieces in a bucket with the store's compressed segments.
+//! Replaces the log pieces in a bucket with fewer and smaller objects.
 //!
-//! Commits are uploaded as they are, so that compression never delays them. After the store has
-//! compressed a segment, that file replaces the segment's pieces.
+//! Runs of small pieces are merged before they enter the index. After the store has compressed a
+//! segment, that file replaces the segment's pieces.
 
 use maniac_base::{Checksum, Version};
 use maniac_log::{Segment, SegmentInfo};
-use maniac_store::{Store, StoreError};
+use maniac_store::{LogPiece, Store, StoreError};
 
 use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
+use crate::files::checksum_of;
 use crate::format::StoredPiece;
-use crate::upload::local_piece::send_compressed;
+use crate::upload::local_piece::{LocalPiece, send_compressed, send_piece};
+use crate::upload::plan::MAX_INLINE_BYTES;
+
+/// A shorter run of small pieces is not worth another upload.
+const MIN_MERGED_PIECES: usize = 8;
+
+/// Merges the runs of small pieces that the root lists for the last segment. The caller must write the
+/// index. The root must have been published, so that even an orphan ends where a later piece starts.
+pub fn merge_small_pieces(
+    bucket: &Bucket,
+    store: &Store,
+    state: &mut BucketState,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(), RemoteError> {
+    let (pieces, segment) = (state.root.pieces.clone(), state.root.end.segment);
+    let runs = pieces.split(|stored| stored.piece.segment != segment || stored.length() > MAX_INLINE_BYTES);
+    for run in runs.filter(|run| run.len() >= MIN_MERGED_PIECES) {
+        let piece = LogPiece { start: run[0].piece.start, ..run[run.len() - 1].piece };
+        // The segment may have been pruned or re-encrypted.
+        let local = match store.log().shipping().segment(segment) {
+            Err(error) if error.is_missing_file() => return Ok(()),
+            segment => LocalPiece::new(store, segment.map_err(StoreError::from)?, piece)?,
+        };
+        let is_unchanged = |stored: &StoredPiece| {
+            let read = |at: u64, out: &mut [u8]| local.read(stored.piece.start - piece.start + at, out);
+            checksum_of(stored.length(), read).is_ok_and(|sum| sum == stored.checksum)
+        };
+        if run.iter().all(is_unchanged) {
+            state.replace_pieces(send_piece(bucket, store, piece, &|at, out| local.read(at, out), should_continue)?);
+        }
+    }
+    Ok(())
+}
 
 /// Visits the segments of a bucket, oldest first, as the store compresses them.
 #[derive(Default)]

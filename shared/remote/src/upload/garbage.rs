@@ -8,11 +8,13 @@ use crate::upload::uploader::{GRACE_MS, Uploader};
 
 /// The names of Maniac's objects, with `#` for a hexadecimal digit. Other objects are never
 /// deleted.
-const OBJECT_PATTERNS: [&str; 6] = [
+const OBJECT_PATTERNS: [&str; 8] = [
     "probe/################",
     "log/################/################-################",
+    "log/################/################-################.zst",
     "catalog/################-################.manifest",
     "chunks/########-################.pack",
+    "chunks/########-################.zst.pack",
     "index/################-################",
     "archive/################",
 ];

@@ -5,6 +5,7 @@ use maniac_log::{LogError, Segment};
 use maniac_store::{LogPiece, Store, StoreError};
 
 use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::client::content::{Content, ReadAt};
 use crate::error::{RemoteError, io};
 use crate::files;
 use crate::format::StoredPiece;
@@ -41,6 +42,21 @@ fn decompress(store: &Store, segment: &Segment, piece: LogPiece) -> Result<Box<d
     Ok(file)
 }
 
+/// Uploads a piece, whose uncompressed bytes `read` supplies.
+pub fn send_piece(
+    bucket: &Bucket,
+    store: &Store,
+    piece: LogPiece,
+    read: ReadAt<'_>,
+    should_continue: ShouldContinue<'_>,
+) -> Result<StoredPiece, RemoteError> {
+    let content @ Content { length, encoding, .. } = Content::compressible(piece.end - piece.start, read)?;
+    let stored = StoredPiece { encoding, ..StoredPiece::uncompressed(piece, files::checksum_of(length, read)?) };
+    store.upload_state().expect_orphans()?;
+    bucket.put_file(&stored.name(), content, should_continue)?;
+    Ok(stored)
+}
+
 /// Uploads the file of a compressed segment. Returns `None` if the segment is not compressed.
 pub fn send_compressed(
     bucket: &Bucket,
@@ -55,6 +71,6 @@ pub fn send_compressed(
         Ok(())
     };
     store.upload_state().expect_orphans()?;
-    bucket.put_file(&stored.name(), stored.length(), &read, should_continue)?;
+    bucket.put_file(&stored.name(), Content::plain(stored.length(), &read), should_continue)?;
     Ok(Some(stored))
 }

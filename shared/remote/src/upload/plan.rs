@@ -6,7 +6,9 @@ use crate::client::state::BucketState;
 use crate::format::StoredPiece;
 
 /// A last piece up to this size is stored in the root, so that a small upload is one request.
-const MAX_INLINE_BYTES: u64 = 128 << 10;
+pub const MAX_INLINE_BYTES: u64 = 128 << 10;
+/// Each root repeats that piece. After this many bytes in all, a request for an object is cheaper.
+const MAX_INLINE_SENT_BYTES: u32 = 24 << 10;
 
 /// The relation of the local log to the log in the bucket.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +40,9 @@ impl UploadPlan {
         if change == LogChange::Appended && (newest.last, newest.segment) == (version, segment) {
             return None;
         }
-        let inline = pieces.pop_if(|piece| piece.end - piece.start <= MAX_INLINE_BYTES);
+        let inline = pieces.pop_if(|piece| {
+            piece.end - piece.start <= MAX_INLINE_BYTES && state.root.sent_of(piece) < MAX_INLINE_SENT_BYTES
+        });
         let end = LogPosition { version: newest.last, segment: newest.segment, offset: newest.end };
         // An empty segment has no commit time, so the piece before it may have to supply one.
         let stored = pieces.last().copied().or_else(|| state.pieces().next_back().map(|stored| stored.piece));

@@ -19,15 +19,14 @@ use maniac_store::{CheckpointFiles, LogPiece, LogPosition, Store, StoreError};
 
 use super::plan::{CheckpointChoice, LogChange, UploadPlan, choose_checkpoint};
 use super::writer::{WriterId, is_node};
-use crate::client::bucket::{Bucket, ObjectVersion, ReadAt, ShouldContinue};
+use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
-use crate::files::checksum_of;
 use crate::format::key_file::{data_keys, has_same_keys};
 use crate::format::{Index, ROOT_NAME, Root, StoredPiece, is_index};
 use crate::upload::checkpoint::CheckpointSender;
-use crate::upload::compaction::LogCompactor;
-use crate::upload::local_piece::{LocalPiece, send_compressed};
+use crate::upload::compaction::{LogCompactor, merge_small_pieces};
+use crate::upload::local_piece::{LocalPiece, send_compressed, send_piece};
 
 /// If the root lists more pieces, they move to the index, since every upload rewrites the root.
 const MAX_ROOT_PIECES: usize = 64;
@@ -228,7 +227,7 @@ impl Uploader {
         if let Some(pieces) = self.compactor.next(store, &state)? {
             let segment = pieces[0].piece.segment;
             if let Some(whole) = self.compactor.send(&self.bucket, store, &pieces, should_continue)? {
-                state.replace_segment(whole);
+                state.replace_pieces(whole);
                 state.write_index(&self.bucket, should_continue)?;
                 self.publish(store, &mut state, should_continue)?;
                 tracing::info!(url = self.bucket.url(), %segment, bytes = whole.length(), "compressed segment uploaded");
@@ -275,8 +274,10 @@ impl Uploader {
             self.publish(store, &mut state, should_continue)?;
         }
         // Only a successful write of the root proves that this writer may still delete objects.
-        let has_new_index = state.root.index != index;
-        if state.root.number > number && self.remove_garbage(&mut state, has_new_index, should_continue)? {
+        let is_full = state.root.pieces.len() > MAX_ROOT_PIECES;
+        let has_new_index = is_full || state.root.index != index;
+        if state.root.number > number && (self.remove_garbage(&mut state, has_new_index, should_continue)? || is_full) {
+            merge_small_pieces(&self.bucket, store, &mut state, should_continue)?;
             state.write_index(&self.bucket, should_continue)?;
             self.publish(store, &mut state, should_continue)?;
         }
@@ -443,7 +444,7 @@ impl Uploader {
             return Ok(sent);
         }
         // Without an index, salvage could mistake the old leader's orphans for the bridge.
-        if is_other || state.root.pieces.len() > MAX_ROOT_PIECES {
+        if is_other {
             state.write_index(&self.bucket, should_continue)?;
         }
         self.publish(store, state, should_continue)?;
@@ -458,25 +459,26 @@ impl Uploader {
         plan: &UploadPlan,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
+        self.bucket.begin_transfer(plan.objects.iter().map(|piece| piece.end - piece.start).sum());
         for &piece in &plan.objects {
             // One handle serves checksum and upload, since re-encryption may replace the file.
             let segment = store.log().shipping().segment(piece.segment).map_err(StoreError::from)?;
             // The last segment stays uncompressed, so that a restore can append to it without a key.
             let is_whole = piece.start == 0 && piece.segment < plan.end.segment;
             if is_whole && let Some(whole) = send_compressed(&self.bucket, store, &segment, should_continue)? {
+                self.bucket.advance_transfer(piece.end.saturating_sub(whole.length()));
                 state.root.pieces.push(whole);
                 continue;
             }
             let local = LocalPiece::new(store, segment, piece)?;
             let read = |at: u64, out: &mut [u8]| local.read(at, out);
-            state.root.pieces.push(self.send_piece(store, piece, &read, should_continue)?);
+            state.root.pieces.push(send_piece(&self.bucket, store, piece, &read, should_continue)?);
         }
-        state.root.tail = None;
-        if let Some(piece) = plan.inline {
+        let with_bytes = |piece: LogPiece| {
             let mut bytes = vec![0; (piece.end - piece.start) as usize];
-            store.replication_source().read_log(piece.segment, piece.start, &mut bytes)?;
-            state.root.tail = Some((piece, bytes));
-        }
+            store.replication_source().read_log(piece.segment, piece.start, &mut bytes).map(|()| (piece, bytes))
+        };
+        state.root.set_tail(plan.inline.map(with_bytes).transpose()?);
         store.replication_source().read_log(plan.end.segment, plan.end.offset - 8, &mut state.root.last)?;
         (state.root.end, state.root.time_ms) = (plan.end, plan.time_ms);
         Ok(())
@@ -530,21 +532,7 @@ impl Uploader {
             out.copy_from_slice(&bytes[at as usize..][..out.len()]);
             Ok(())
         };
-        self.send_piece(store, piece, &read, should_continue)
-    }
-
-    fn send_piece(
-        &self,
-        store: &Store,
-        piece: LogPiece,
-        read: ReadAt<'_>,
-        should_continue: ShouldContinue<'_>,
-    ) -> Result<StoredPiece, RemoteError> {
-        let length = piece.end - piece.start;
-        let stored = StoredPiece::uncompressed(piece, checksum_of(length, read)?);
-        store.upload_state().expect_orphans()?;
-        self.bucket.put_file(&stored.name(), length, read, should_continue)?;
-        Ok(stored)
+        send_piece(&self.bucket, store, piece, &read, should_continue)
     }
 
     /// Writes the root, unless the key was rotated during the upload. The root's key file could

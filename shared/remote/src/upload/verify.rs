@@ -6,20 +6,26 @@ use std::sync::Arc;
 use maniac_base::{Checksum, Version};
 use maniac_log::segment_path;
 use maniac_store::{LogPiece, LogPosition, Store};
+use parking_lot::Mutex;
 
 use crate::cache::download::{ObjectFile, manifest_path};
-use crate::client::bucket::{Bucket, ObjectVersion, ReadAt, ShouldContinue};
+use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
+use crate::client::content::{Content, ReadAt};
+use crate::client::fetch::{Part, Target, fetch};
 use crate::client::salvage::salvage;
+use crate::client::seek_table::SeekTable;
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
 use crate::files::checksum_of;
-use crate::format::{Index, ROOT_NAME, Root};
+use crate::format::{Encoding, Index, ROOT_NAME, Root};
 use crate::upload::local_file::LocalFile;
 use crate::upload::local_piece::LocalPiece;
 use crate::upload::uploader::Uploader;
 
-/// The number of bytes that are downloaded by one request.
-const REQUEST_BYTES: u64 = 8 << 20;
+const VERIFYING: &str = "verifying the bucket";
+
+/// Objects by name, with their local files. A part of a segment also has its range of the log.
+type Objects = BTreeMap<String, (ObjectFile, Option<LogPiece>)>;
 
 /// The result of a verification that has left the bucket complete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,21 +52,10 @@ pub fn verify(
         Err(RemoteError::Corrupt { object, .. }) => (reconstruct(uploader, store, should_continue)?, Some(object)),
         Err(error) => return Err(error),
     };
-    let lengths: BTreeMap<_, _> =
-        bucket.list(should_continue)?.into_iter().map(|object| (object.name, object.bytes)).collect();
-    let mut irreparable: Vec<String> = lost.into_iter().collect();
-    result.repaired.clone_from(&irreparable);
-    for (name, (expected, piece)) in data_objects(store, &state) {
-        result.checked += 1;
-        if lengths.get(&name) != Some(&expected.length) || !is_intact(&bucket, &expected, should_continue)? {
-            tracing::warn!(url = bucket.url(), object = name, "object is missing or corrupt");
-            if !upload_again(&bucket, store, &expected, piece, should_continue)? {
-                irreparable.push(name.clone());
-            }
-            result.repaired.push(name);
-        }
-    }
-    if let Some(object) = irreparable.pop() {
+    let objects = data_objects(store, &state);
+    result.checked = objects.len();
+    result.repaired.extend(lost.clone());
+    if let Some(object) = repair(&bucket, store, &objects, &mut result.repaired, should_continue)?.or(lost) {
         if !has_history_of(store, &state)? {
             let reason = "this store lacks its contents, and has less history than the bucket. Call maniac_remote \
                           with a new prefix, and keep this one for its older versions";
@@ -68,8 +63,47 @@ pub fn verify(
         }
         uploader.replace_all(store, state, should_continue)?;
         result.reuploaded = true;
+        // The upload has skipped the objects that existed, and the lost metadata may have hidden them.
+        let mut unchecked = data_objects(store, &uploader.read_owned(should_continue)?);
+        unchecked.retain(|name, _| !objects.contains_key(name));
+        if let Some(object) = repair(&bucket, store, &unchecked, &mut result.repaired, should_continue)? {
+            let reason = "the store has replaced its file during the repair. Call maniac_remote_verify() again".into();
+            return Err(RemoteError::Corrupt { url: bucket.url().to_owned(), object, reason });
+        }
     }
     Ok(result)
+}
+
+/// Overwrites the objects that are missing or corrupt, and adds their names to `repaired`. Returns the
+/// name of one whose content the store lacks, if there is any.
+fn repair(
+    bucket: &Arc<Bucket>,
+    store: &Store,
+    objects: &Objects,
+    repaired: &mut Vec<String>,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Option<String>, RemoteError> {
+    let lengths: BTreeMap<_, _> =
+        bucket.list(should_continue)?.into_iter().map(|object| (object.name, object.bytes)).collect();
+    bucket.begin_transfer(objects.values().map(|(expected, _)| expected.checked).sum());
+    let mut irreparable = None;
+    for (name, (expected, piece)) in objects {
+        let is_whole = match expected.encoding {
+            Encoding::Plain => lengths.get(name) == Some(&expected.length),
+            Encoding::Zstd => bucket.has_whole(name, expected.length, expected.encoding, should_continue)?,
+        };
+        if !is_whole || !is_intact(bucket, expected, should_continue)? {
+            tracing::warn!(url = bucket.url(), object = name, "object is missing or corrupt");
+            if !upload_again(bucket, store, expected, *piece, should_continue)? {
+                irreparable = Some(name.clone());
+            }
+            repaired.push(name.clone());
+        }
+        if !should_continue() {
+            return Err(RemoteError::Interrupted { what: VERIFYING });
+        }
+    }
+    Ok(irreparable)
 }
 
 /// Reconstructs a bucket that has lost its root or index. Fails if it is another writer's, or has
@@ -102,9 +136,8 @@ fn reconstruct(
     Ok(state)
 }
 
-/// Returns the pieces, manifests and packs that a restore may read, with their local files. An
-/// uncompressed piece also has its range of the log.
-fn data_objects(store: &Store, state: &BucketState) -> BTreeMap<String, (ObjectFile, Option<LogPiece>)> {
+/// Returns the pieces, manifests and packs that a restore may read.
+fn data_objects(store: &Store, state: &BucketState) -> Objects {
     let pieces = state.pieces().map(|stored| {
         let object = ObjectFile::piece(stored, segment_path(store.path(), stored.piece.segment));
         (object, stored.compressed_bytes.is_none().then_some(stored.piece))
@@ -123,16 +156,37 @@ fn data_objects(store: &Store, state: &BucketState) -> BTreeMap<String, (ObjectF
     all.map(|object| (object.0.object.clone(), object)).collect()
 }
 
-fn is_intact(bucket: &Bucket, expected: &ObjectFile, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
-    let ObjectFile { object, length, checked, checksum, .. } = expected;
-    let mut sum = Checksum::default();
-    for start in (0..*checked).step_by(REQUEST_BYTES as usize) {
-        sum.with(&bucket.get_range(object, start..(start + REQUEST_BYTES).min(*checked), should_continue)?);
+/// Computes the checksum of one part, whose bytes arrive in order.
+struct ChecksumTarget {
+    bucket: Arc<Bucket>,
+    sum: Mutex<Checksum>,
+}
+
+impl Target for ChecksumTarget {
+    fn put(&self, _: u64, bytes: &[u8]) -> std::io::Result<()> {
+        self.sum.lock().with(bytes);
+        self.bucket.advance_transfer(bytes.len() as u64);
+        Ok(())
+    }
+}
+
+fn is_intact(
+    bucket: &Arc<Bucket>,
+    expected: &ObjectFile,
+    should_continue: ShouldContinue<'_>,
+) -> Result<bool, RemoteError> {
+    let ObjectFile { object, length, checked, checksum, encoding, .. } = expected;
+    let to = Arc::new(ChecksumTarget { bucket: bucket.clone(), sum: Mutex::default() });
+    let table = SeekTable::of(*encoding, *length);
+    let part = Part { object: object.clone(), range: 0..*checked, table, to: to.clone() };
+    match fetch(bucket, VERIFYING, vec![part], &Arc::default(), should_continue) {
+        Err(error) if error.is_loss_of(object) => return Ok(false),
+        fetched => fetched?,
     }
     // A manifest ends with its checksum.
     let has_trailer = checked == length
         || bucket.get_range(object, *checked..*length, should_continue)? == checksum.to_le_bytes()[..];
-    Ok(has_trailer && sum.value() == *checksum)
+    Ok(has_trailer && to.sum.lock().value() == *checksum)
 }
 
 /// Overwrites an object. Returns false if the store no longer has the same bytes.
@@ -147,7 +201,8 @@ fn upload_again(
         if !checksum_of(expected.checked, read).is_ok_and(|sum| sum == expected.checksum) {
             return Ok(false);
         }
-        bucket.overwrite_file(&expected.object, expected.length, read, should_continue).map(|()| true)
+        let content = Content { length: expected.length, read, encoding: expected.encoding };
+        bucket.overwrite_file(&expected.object, content, should_continue).map(|()| true)
     };
     let Some(piece) = piece else {
         let Ok(file) = LocalFile::open(store, expected.path.clone()) else { return Ok(false) };

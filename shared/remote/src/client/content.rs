@@ -1,0 +1,61 @@
+//! Chooses the encoding of an object, and encodes its content while it is uploaded.
+
+use crate::error::RemoteError;
+use crate::format::Encoding;
+use crate::format::seekable::{FRAME_BYTES, compress, encode_table};
+
+/// One of this many frames is compressed in order to choose the encoding.
+const SAMPLE_FRAMES: u64 = 16;
+/// Content is compressed if that saves 1/`MIN_SAVING` of the samples.
+const MIN_SAVING: usize = 8;
+
+/// Reads bytes of a file from an offset on.
+pub type ReadAt<'a> = &'a dyn Fn(u64, &mut [u8]) -> Result<(), RemoteError>;
+
+/// The bytes to upload as one object.
+#[derive(Clone, Copy)]
+pub struct Content<'a> {
+    pub length: u64,
+    pub read: ReadAt<'a>,
+    pub encoding: Encoding,
+}
+
+impl<'a> Content<'a> {
+    pub fn plain(length: u64, read: ReadAt<'a>) -> Content<'a> {
+        Content { length, read, encoding: Encoding::Plain }
+    }
+
+    /// Chooses compression if it pays. The choice depends only on the bytes, so that a resumed upload
+    /// looks for the same name.
+    pub fn compressible(length: u64, read: ReadAt<'a>) -> Result<Content<'a>, RemoteError> {
+        let (plain, mut sampled, mut compressed) = (Content::plain(length, read), 0, 0);
+        let first = (length / FRAME_BYTES).min(SAMPLE_FRAMES) / 2 * FRAME_BYTES;
+        for at in (first..length).step_by((SAMPLE_FRAMES * FRAME_BYTES) as usize) {
+            let sample = plain.frame_at(at)?;
+            sampled += sample.len();
+            compressed += compress(&sample).len();
+        }
+        Ok(if compressed < sampled - sampled / MIN_SAVING {
+            Content { encoding: Encoding::Zstd, ..plain }
+        } else {
+            plain
+        })
+    }
+
+    /// Passes the object to `write` in pieces, each with the number of content bytes that it holds.
+    pub fn encode(&self, mut write: impl FnMut(&[u8], usize) -> Result<(), RemoteError>) -> Result<(), RemoteError> {
+        let mut sizes = Vec::new();
+        for at in (0..self.length).step_by(FRAME_BYTES as usize) {
+            let bytes = self.frame_at(at)?;
+            let frame = (self.encoding == Encoding::Zstd).then(|| compress(&bytes));
+            write(frame.as_ref().unwrap_or(&bytes), bytes.len())?;
+            sizes.extend(frame.map(|frame| frame.len() as u32));
+        }
+        if sizes.is_empty() { Ok(()) } else { write(&encode_table(&sizes, self.length), 0) }
+    }
+
+    fn frame_at(&self, at: u64) -> Result<Vec<u8>, RemoteError> {
+        let mut bytes = vec![0; (self.length - at).min(FRAME_BYTES) as usize];
+        (self.read)(at, &mut bytes).map(|()| bytes)
+    }
+}

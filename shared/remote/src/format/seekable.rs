@@ -1,0 +1,78 @@
+//! Zstandard's seekable format, in which any range of a compressed object can be read.
+//!
+//! ```text
+//!   [ frame ][ frame ] ... [ frame ][ seek table ]
+//! ```
+//!
+//! Each frame but the last holds `FRAME_BYTES` of the content. See docs/format.md.
+
+use zstd_safe::{CCtx, CParameter};
+
+use super::fields::{Fields, Put};
+
+pub const FRAME_BYTES: u64 = 256 << 10;
+/// Uploads share the processor with the application, so speed matters more than size.
+const LEVEL: i32 = 1;
+const SKIPPABLE_MAGIC: u32 = 0x184d_2a5e;
+const SEEKABLE_MAGIC: u32 = 0x8f92_eab1;
+
+/// Returns one frame, which has a checksum.
+pub fn compress(content: &[u8]) -> Vec<u8> {
+    let (mut context, mut frame) = (CCtx::create(), Vec::with_capacity(zstd_safe::compress_bound(content.len())));
+    for parameter in [CParameter::CompressionLevel(LEVEL), CParameter::ChecksumFlag(true)] {
+        context.set_parameter(parameter).expect("a parameter of every build");
+    }
+    context.compress2(&mut frame, content).expect("the buffer has the maximum size");
+    frame
+}
+
+/// Returns the content of one frame, or `None` if the frame is corrupt.
+pub fn decompress(frame: &[u8]) -> Option<Vec<u8>> {
+    let mut content = Vec::with_capacity(FRAME_BYTES as usize);
+    zstd_safe::decompress(&mut content, frame).ok().map(|_| content)
+}
+
+/// Returns the length of the first frame, or `None` if that frame is incomplete or corrupt.
+pub fn frame_length(bytes: &[u8]) -> Option<usize> {
+    zstd_safe::find_frame_compressed_size(bytes).ok()
+}
+
+/// Returns the content of a whole object, or `None` if the object is corrupt.
+pub fn decompress_object(mut object: &[u8]) -> Option<Vec<u8>> {
+    let mut content = Vec::new();
+    while !object.starts_with(&SKIPPABLE_MAGIC.to_le_bytes()) {
+        content.extend(decompress(object.split_off(..frame_length(object)?)?)?);
+    }
+    Some(content)
+}
+
+/// Returns the size of the seek table for `length` bytes of content.
+pub fn table_bytes(length: u64) -> u64 {
+    17 + 8 * length.div_ceil(FRAME_BYTES)
+}
+
+/// Encodes the seek table for frames of these `sizes`, which hold `length` bytes of content.
+pub fn encode_table(sizes: &[u32], length: u64) -> Vec<u8> {
+    let mut out = SKIPPABLE_MAGIC.to_le_bytes().to_vec();
+    out.u32(table_bytes(length) as u32 - 8);
+    for (size, start) in sizes.iter().zip((0..length).step_by(FRAME_BYTES as usize)) {
+        out.u32(*size);
+        out.u32((length - start).min(FRAME_BYTES) as u32);
+    }
+    out.u32(sizes.len() as u32);
+    out.push(0);
+    out.u32(SEEKABLE_MAGIC);
+    out
+}
+
+/// Returns the offset of each frame, followed by `start`, the offset of the table. Returns `None`
+/// unless the table describes all bytes before it, and `length` bytes of content.
+pub fn decode_table(table: &[u8], start: u64, length: u64) -> Option<Vec<u64>> {
+    let (mut fields, mut sizes, mut offsets) = (Fields(table.get(8..)?), Vec::new(), vec![0]);
+    for _ in 0..length.div_ceil(FRAME_BYTES) {
+        let (size, _) = (fields.u32()?, fields.u32()?);
+        offsets.push(offsets[sizes.len()] + u64::from(size));
+        sizes.push(size);
+    }
+    (offsets.last() == Some(&start) && encode_table(&sizes, length) == table).then_some(offsets)
+}
