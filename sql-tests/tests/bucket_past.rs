@@ -15,7 +15,7 @@ fn with_a_checkpoint() -> (Bucket, Session) {
     bucket.url = format!("file://{}/bucket", bucket.home().display());
     let mut writer = bucket.open("shop.maniac", "");
     writer.text("CREATE TABLE t(x); INSERT INTO t VALUES (2); INSERT INTO t VALUES (3); INSERT INTO t VALUES (4)");
-    writer.text(&format!("{}; CREATE TABLE large AS SELECT zeroblob(70000000); DROP TABLE large", bucket.connect()));
+    writer.text(&format!("{}; CREATE TABLE large AS SELECT zeroblob(67000000); DROP TABLE large", bucket.connect()));
     writer.text(&format!("SELECT maniac_checkpoint(); INSERT INTO t VALUES (7); {WAIT}"));
     assert!(checkpoints(&bucket) > 0);
     (bucket, writer)

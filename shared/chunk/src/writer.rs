@@ -52,6 +52,8 @@ pub struct Writer {
     pub(crate) copied_pages: FxHashMap<PackAddress, Slot>,
     /// Maps each base in an obsolete pack to the chunk that replaces it as a base.
     pub(crate) bases: FxHashMap<PackAddress, PackAddress>,
+    /// Depends on the checksums of all nodes, chunks and dictionaries.
+    digest: u64,
     finished: bool,
 }
 
@@ -103,6 +105,7 @@ impl Writer {
             copied: FxHashMap::default(),
             copied_pages: FxHashMap::default(),
             bases: FxHashMap::default(),
+            digest: 0,
             finished: false,
         })
     }
@@ -361,6 +364,8 @@ impl Writer {
 
     /// Appends a node, chunk or dictionary.
     pub(crate) fn append(&mut self, item: &[u8]) -> Result<PackAddress, ChunkError> {
+        let sum = u64::from_le_bytes(*item.last_chunk().expect("an item ends with its checksum"));
+        self.digest = self.digest.rotate_left(7).wrapping_add(sum);
         self.append_item(item, true)
     }
 
@@ -392,6 +397,10 @@ impl Writer {
     /// `Io` if the operating system reports an error. The pack may then exist without being
     /// durable.
     pub fn finish(mut self) -> Result<u64, ChunkError> {
+        // Bytes that end with their own CRC cancel out of the file's CRC, by which a bucket names it.
+        if self.header.pages == 0 && self.cipher.is_none() {
+            self.append_stored(&self.digest.to_le_bytes())?;
+        }
         let names = std::mem::take(&mut self.names);
         let names = names.into_iter().flat_map(|(name, offsets)| offsets.into_iter().map(move |offset| (name, offset)));
         let names = names.map(|(name, offset)| (stored_name(name, self.key.as_ref()), offset));
@@ -462,5 +471,27 @@ impl Items for Writer {
         } else {
             self.packs.corrupt(address, reason)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use maniac_disk::os::Os;
+
+    use super::*;
+
+    #[test]
+    fn the_checksum_of_a_pack_without_pages_depends_on_its_items() {
+        let directory = tempfile::tempdir().unwrap();
+        let packs = Packs::new(Arc::new(Os), directory.path().to_owned(), 1, 512, []);
+        let [one, other] = [64, 72].map(|offset| {
+            let mut writer = Writer::begin(&packs, 2, Compression::default(), 0).unwrap();
+            writer.append(&node::encode(1, &[PackAddress::new(1, offset)])).unwrap();
+            writer.finish().unwrap();
+            checksum(&maniac_disk::read_whole(&Os, &pack_path(directory.path(), 2), 4096).unwrap())
+        });
+        assert_ne!(one, other);
     }
 }
