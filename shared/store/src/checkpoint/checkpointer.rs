@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, Kind, PageNo, PageSource, Version};
 use maniac_chunk::{BulkPages, Packs, Root, Writer, pack_path};
-use maniac_log::Log;
+use maniac_log::{ClosedSegment, Log, segment_path};
 
 use crate::checkpoint::compaction::compact;
 use crate::checkpoint::dictionary::with_dictionary;
@@ -40,6 +40,8 @@ const MAX_NEW_PACKS: u32 = 3;
 const MAX_FAST_FORWARDS: usize = 64;
 /// How long a connection that closes waits for a checkpoint under way.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// A connection that closes begins to compress no further segment after this time.
+const CLOSING_COMPRESSION_TIME: Duration = Duration::from_secs(2);
 
 /// The interval between attempts to take the checkpoint lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -217,6 +219,41 @@ impl<'a> Checkpointer<'a> {
         }
         if others() == 0 && is_due() {
             self.run_automatic();
+            // Otherwise the checkpoint lock may be busy, and a compression would wait for it.
+            if !is_due() {
+                self.compress_if_followed(CLOSING_COMPRESSION_TIME);
+            }
+        }
+    }
+
+    /// Compresses the closed segments of a followed file's store, because no command lives long
+    /// enough for the background thread. Begins no segment after `time_limit`. The caller must not
+    /// hold the checkpoint lock. A failure is logged, and leaves all segments readable.
+    pub(crate) fn compress_if_followed(&self, time_limit: Duration) {
+        let (disk, compressor) = (self.log.disk(), self.log.compressor());
+        let length = |segment: &ClosedSegment| {
+            disk.stat(&segment_path(self.log.path(), segment.first)).map_or(0, |stat| stat.length)
+        };
+        let run = || -> Result<(), StoreError> {
+            if self.store.followed_file().path()?.is_none() {
+                return Ok(());
+            }
+            let Some(newest) = Manifest::read_all(self.log)?.pop() else { return Ok(()) };
+            let (pending, start_ns) = (compressor.pending(newest.segment)?, disk.monotonic_ns());
+            if pending.iter().map(length).sum::<u64>() < self.store.limits().segment_bytes {
+                return Ok(());
+            }
+            for segment in pending {
+                let is_late = Duration::from_nanos(disk.monotonic_ns() - start_ns) > time_limit;
+                if is_late || length(&segment) > self.budget()? {
+                    break;
+                }
+                compress(&compressor, segment, &|| true)?;
+            }
+            Ok(())
+        };
+        if let Err(error) = run() {
+            tracing::warn!(%error, "cannot compress the history");
         }
     }
 

@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use maniac_base::{Kind, Version};
 use maniac_log::{HEADER, Log};
@@ -57,7 +58,7 @@ impl<'a> GarbageCollector<'a> {
     }
 
     /// Writes a checkpoint, compacts sparse packs and removes all obsolete files. Readers and
-    /// writers are not blocked.
+    /// writers are not blocked. The history of a followed file is also compressed.
     ///
     /// # Errors
     /// `Log` if the store is read-only or a file operation fails. Some files may have been removed.
@@ -83,6 +84,7 @@ impl<'a> GarbageCollector<'a> {
             removed.extend(self.pruner.prune(Pruning::Complete)?);
             Ok(removed.into())
         })
+        .inspect(|_| Checkpointer::new(self.store).compress_if_followed(Duration::MAX))
     }
 
     /// Estimates what [`GarbageCollector::collect`] would remove. It assumes that the next
