@@ -3,8 +3,11 @@
 use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use maniac_base::Kind;
+use maniac_disk::threads;
 use maniac_http::ListenOptions;
 use serde::Deserialize;
 use serde_json::json;
@@ -18,6 +21,9 @@ use crate::monitoring::{DashboardConfig, ServedStore, location, start_server};
 use crate::signals;
 use crate::supervisor::{CHECK_INTERVAL, RETRY_DELAY, Supervised, supervise};
 use crate::transfer::options_text;
+
+/// The interval of the messages while a store takes long to close.
+const CLOSING_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -74,6 +80,7 @@ pub fn follow(context: &Context, args: Follow) -> Result {
         return Err(Failure::new(FailureKind::Problem, corruption));
     }
     let version = session.value("SELECT maniac_head()", [])?;
+    service.close(context, session);
     context
         .output
         .done(&format!("{} has version {version}.", service.directory()?.display()), &json!({"version": version}))
@@ -209,10 +216,25 @@ impl Service {
                 started => break started?,
             }
         };
-        match self.watch(context, &session) {
+        let outcome = match self.watch(context, &session) {
             _ if signals::check().is_err() => self.record_last_commits(context),
             outcome => outcome,
-        }
+        };
+        self.close(context, session);
+        outcome
+    }
+
+    /// Closes the store, and logs messages while its last checkpoint or upload takes long.
+    fn close(&self, context: &Context, session: Session) {
+        let (context, store) = (context.clone(), self.directory().unwrap_or_default().display().to_string());
+        let (_closing, closed) = mpsc::channel::<()>();
+        // Without the thread, only the messages are missing.
+        let _ = threads::spawn("maniac-closing", move || {
+            while closed.recv_timeout(CLOSING_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                log(&context, "info", &store, "finishing the last checkpoint or upload");
+            }
+        });
+        drop(session);
     }
 
     /// Waits for the follower on a connection that the signal does not interrupt.

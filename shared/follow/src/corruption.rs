@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::io::ErrorKind::NotFound;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 use maniac_base::{BranchId, PageError, PageNo, PageSource, Version};
@@ -16,6 +17,8 @@ use maniac_sqlite_format::FormatError;
 use maniac_store::{Snapshot, Store, StoreError, Transaction};
 
 use crate::error::{FollowError, Result};
+use crate::poll::CHUNK_BYTES;
+use crate::status_file::StatusFile;
 use crate::structure::Structure;
 
 const NAME: &str = "CORRUPT";
@@ -32,25 +35,43 @@ enum Condition {
 }
 
 /// Checks each version of one recorder.
-pub struct CorruptionMonitor(Condition);
+pub struct CorruptionMonitor {
+    condition: Condition,
+    status: Arc<StatusFile>,
+}
 
 impl CorruptionMonitor {
-    pub fn new(store: &Store) -> Result<CorruptionMonitor> {
-        Ok(CorruptionMonitor(match read_reason(store)? {
+    pub fn new(store: &Store, status: Arc<StatusFile>) -> Result<CorruptionMonitor> {
+        // An earlier follower may have been killed during a check.
+        status.set_checked(0, 0)?;
+        let condition = match read_reason(store)? {
             Some(_) => Condition::Corrupt { checked: None, next_check: Instant::now() },
             None => Condition::Unknown,
-        }))
+        };
+        Ok(CorruptionMonitor { condition, status })
+    }
+
+    /// Accepts an earlier follower's check of the head.
+    pub fn adopt(&mut self, structure: Structure) {
+        if !self.is_corrupt() {
+            self.condition = Condition::Sound(structure);
+        }
+    }
+
+    /// Returns the structure of the head, if that is sound.
+    pub fn structure(&self) -> Option<&Structure> {
+        if let Condition::Sound(structure) = &self.condition { Some(structure) } else { None }
     }
 
     pub fn is_corrupt(&self) -> bool {
-        matches!(self.0, Condition::Corrupt { .. })
+        matches!(self.condition, Condition::Corrupt { .. })
     }
 
     /// Checks a transaction that is about to be committed with `page_count` pages. The tag and the
     /// report precede the commit, so that neither a crash nor pruning can come between them.
     pub fn check(&mut self, transaction: &Transaction, page_count: u32) -> Result<()> {
         let (base, pages) = (transaction.base(), Resized { transaction, page_count });
-        let is_settled = match &mut self.0 {
+        let is_settled = match &mut self.condition {
             Condition::Unknown => false,
             Condition::Sound(structure) => structure.advance(base, &pages, transaction.written().into_iter()).is_ok(),
             Condition::Corrupt { .. } => true,
@@ -58,8 +79,8 @@ impl CorruptionMonitor {
         if is_settled {
             return Ok(());
         }
-        let was_sound = matches!(self.0, Condition::Sound(_));
-        self.0 = match check_all(&pages)? {
+        let was_sound = matches!(self.condition, Condition::Sound(_));
+        self.condition = match check_all(&pages, &self.status)? {
             Ok(structure) => {
                 if was_sound {
                     tracing::warn!("a sound version had to be checked in full");
@@ -67,7 +88,7 @@ impl CorruptionMonitor {
                 Condition::Sound(structure)
             }
             Err(reason) => {
-                if was_sound || base.page_count() > 0 && check_all(base)?.is_ok() {
+                if was_sound || base.page_count() > 0 && check_all(base, &self.status)?.is_ok() {
                     keep(base)?;
                 }
                 write_reason(base.store(), Some(&reason))?;
@@ -81,12 +102,12 @@ impl CorruptionMonitor {
 
     /// Checks the head again if it was corrupt, has changed, and the pause has passed.
     pub fn look_for_repair(&mut self, head: &Snapshot) -> Result<()> {
-        let Condition::Corrupt { checked, next_check } = self.0 else { return Ok(()) };
+        let Condition::Corrupt { checked, next_check } = self.condition else { return Ok(()) };
         let start = Instant::now();
         if checked == Some(head.version()) || start < next_check {
             return Ok(());
         }
-        self.0 = match check_all(head)? {
+        self.condition = match check_all(head, &self.status)? {
             Ok(structure) => write_reason(head.store(), None).map(|()| Condition::Sound(structure))?,
             Err(_) => {
                 Condition::Corrupt { checked: Some(head.version()), next_check: start + start.elapsed() * PAUSE_FACTOR }
@@ -130,8 +151,10 @@ fn keep(head: &Snapshot) -> Result<()> {
 }
 
 /// The inner error describes corruption. A page that the store cannot supply is the outer one.
-fn check_all(pages: &dyn PageSource) -> Result<std::result::Result<Structure, String>> {
-    match Structure::read(pages) {
+fn check_all(pages: &dyn PageSource, status: &StatusFile) -> Result<std::result::Result<Structure, String>> {
+    let checked = Structure::read(&Counted { pages, status, bytes: AtomicU64::new(0) });
+    status.set_checked(0, 0)?;
+    match checked {
         Err(FormatError::Page(error)) => Err(ConnectionError::from(error).into()),
         checked => Ok(checked.map_err(|error| error.to_string())),
     }
@@ -146,7 +169,7 @@ fn read_reason(store: &Store) -> Result<Option<String>> {
     }
 }
 
-/// The file needs no sync, because each recorder begins with a full check.
+/// The file needs no sync, because the first recorder after a reboot begins with a full check.
 fn write_reason(store: &Store, reason: Option<&str>) -> Result<()> {
     let (disk, path) = (&**store.disk(), store.path().join(NAME));
     let written = match reason {
@@ -154,6 +177,33 @@ fn write_reason(store: &Store, reason: Option<&str>) -> Result<()> {
         None => disk.remove(&path),
     };
     written.map_err(FollowError::io(&path, "write"))
+}
+
+/// Publishes how many bytes a full check has read.
+struct Counted<'a> {
+    pages: &'a dyn PageSource,
+    status: &'a StatusFile,
+    bytes: AtomicU64,
+}
+
+impl PageSource for Counted<'_> {
+    fn page_size(&self) -> usize {
+        self.pages.page_size()
+    }
+
+    fn page_count(&self) -> u32 {
+        self.pages.page_count()
+    }
+
+    fn page(&self, no: PageNo) -> std::result::Result<Cow<'_, [u8]>, PageError> {
+        let size = self.page_size() as u64;
+        let done = self.bytes.fetch_add(size, Relaxed) + size;
+        if done.is_multiple_of(CHUNK_BYTES as u64) {
+            // The write at the end of the check reports a lasting error.
+            let _ = self.status.set_checked(done, size * u64::from(self.page_count()));
+        }
+        self.pages.page(no)
+    }
 }
 
 /// A transaction with the size that its commit will give it.

@@ -1,7 +1,7 @@
 //! Starts and stops following a file, and waits for a follower in any process.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version};
@@ -12,16 +12,17 @@ use maniac_store::{KeyChoice, OpenOptions, Store, Task, TaskLock};
 use crate::error::FollowError;
 use crate::files::app_file::with_suffix;
 use crate::files::database::DatabaseFile;
+use crate::heartbeat::Heartbeat;
 use crate::location::Location;
-use crate::scheduler::Scheduled;
-use crate::status_file::StatusFile;
+use crate::scheduler::{PeriodicCheck, Scheduled, register};
+use crate::status_file::{Phase, StatusFile};
 use crate::worker::Worker;
 
 /// The interval at which a waiting caller reports progress, and checks that a follower runs.
 const WAIT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Receives the completed and the total bytes of a comparison. Returning false cancels the wait.
-type OnProgress<'a> = &'a mut dyn FnMut(u64, u64) -> bool;
+/// Receives the phase, with its completed and its total bytes. Returning false cancels the wait.
+type OnProgress<'a> = &'a mut dyn FnMut(Phase, (u64, u64)) -> bool;
 
 /// Returns true if `path` exists and is not a directory, which a store would be.
 pub fn is_plain_file(path: &Path) -> bool {
@@ -79,7 +80,7 @@ impl FileFollower {
                 format!("{} was moved, replaced or deleted while it was open: open it again", store.path().display());
             return Err(FollowError::Reported { kind: Kind::NotFound, message });
         }
-        let (location, status) = (Location::of(file)?, StatusFile::open(store, Open::Create)?);
+        let (location, status) = (Location::of(file)?, Arc::new(StatusFile::open(store, Open::Create)?));
         let (path, is_running) = (location.path.clone(), is_running(store)?);
         let refuse = |reason: &str| Err(FollowError::refused(file, format!("{} {reason}", store.path().display())));
         let advice = "Choose another store, or replace its content: maniac follow --replace";
@@ -97,7 +98,9 @@ impl FileFollower {
         if !is_running {
             location.save(store, &status)?;
         }
-        let worker = Scheduled::start(|waker| Worker::new(store.clone(), location, status, waker));
+        let heartbeat = Heartbeat::new(status.clone());
+        let worker = register(Arc::downgrade(&heartbeat) as Weak<dyn PeriodicCheck>)
+            .and_then(|()| Scheduled::start(|waker| Worker::new(store.clone(), location, status, heartbeat, waker)));
         Ok(FileFollower {
             store: store.clone(),
             path,
@@ -189,16 +192,17 @@ fn wait(
 ) -> Result<bool, FollowError> {
     let file = StatusFile::open(store, Open::Create)?;
     let request = file.request(store)?;
-    let (mut progress, mut progressed_at) = (file.read()?.progress, Instant::now());
+    let (mut earlier, mut progressed_at) = (file.read()?, Instant::now());
     while has_follower()? {
         store.wait_until(Some(WAIT_INTERVAL), || file.read().map_or(true, |status| status.answer >= request))?;
         let status = file.read()?;
+        let (phase, bytes) = status.phase();
         if status.answer >= request {
             return status.error.map_or(Ok(true), Err);
-        } else if !on_progress(status.progress.0, status.progress.1) {
+        } else if !on_progress(phase, bytes) {
             return Err(FollowError::Interrupted);
-        } else if status.progress != progress {
-            (progress, progressed_at) = (status.progress, Instant::now());
+        } else if status.has_advanced_since(&earlier) {
+            (earlier, progressed_at) = (status, Instant::now());
         } else if progressed_at.elapsed() >= timeout {
             return Err(FollowError::Timeout { store: store.path().to_owned() });
         }

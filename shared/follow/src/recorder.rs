@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 use maniac_base::{PageNo, PageSource};
 use maniac_connection::PageWriter;
 use maniac_disk::Access;
-use maniac_store::Store;
+use maniac_store::{Snapshot, Store};
 
 use crate::corruption::CorruptionMonitor;
 use crate::error::Result;
+use crate::status_file::StatusFile;
+use crate::structure::Structure;
 
 /// A spill file grows by this much between two checks of the free space.
 const SPILL_STEP_BYTES: u64 = 1 << 20;
@@ -33,10 +35,10 @@ pub struct Recorder {
 
 impl Recorder {
     /// Takes the write lock of the main branch.
-    pub fn new(store: &Arc<Store>) -> Result<Recorder> {
+    pub fn new(store: &Arc<Store>, status: Arc<StatusFile>) -> Result<Recorder> {
         // An attempt may fail before it writes anything, and must still give space back.
         restore_min_free(store);
-        let (writer, monitor) = (PageWriter::new(store)?, CorruptionMonitor::new(store)?);
+        let (writer, monitor) = (PageWriter::new(store)?, CorruptionMonitor::new(store, status)?);
         Ok(Recorder {
             store: store.clone(),
             writer,
@@ -44,6 +46,21 @@ impl Recorder {
             admitted_spill_bytes: 0,
             last_maintenance: Instant::now(),
         })
+    }
+
+    /// Returns the newest version of the branch.
+    pub fn head(&self) -> &Snapshot {
+        self.writer.pending().base()
+    }
+
+    /// Returns the structure of the head, if that is sound.
+    pub fn structure(&self) -> Option<&Structure> {
+        self.monitor.structure()
+    }
+
+    /// Accepts an earlier follower's check of the head.
+    pub fn adopt(&mut self, structure: Structure) {
+        self.monitor.adopt(structure);
     }
 
     /// Checks, before a comparison reads a file of `file_bytes`, that the part by which it exceeds

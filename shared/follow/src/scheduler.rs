@@ -60,7 +60,7 @@ impl<J: Job> Scheduled<J> {
             let timing = Timing { next_step: None, last_step: Instant::now(), has_thread: false, is_alive: true };
             Scheduled { job: Mutex::new(Some(job)), timing: Mutex::new(timing), rescheduled: Condvar::new() }
         });
-        register(Arc::downgrade(&scheduled) as Weak<dyn IdleCheck>)?;
+        register(Arc::downgrade(&scheduled) as Weak<dyn PeriodicCheck>)?;
         scheduled.wake(true);
         Ok(scheduled)
     }
@@ -122,11 +122,12 @@ impl<J: Job> Scheduled<J> {
     }
 }
 
-trait IdleCheck: Send + Sync {
+/// A quick task for the timer thread.
+pub trait PeriodicCheck: Send + Sync {
     fn check(self: Arc<Self>);
 }
 
-impl<J: Job> IdleCheck for Scheduled<J> {
+impl<J: Job> PeriodicCheck for Scheduled<J> {
     fn check(self: Arc<Self>) {
         let Timing { has_thread, next_step, .. } = *self.timing.lock();
         let has_work = || self.job.try_lock().is_some_and(|mut job| job.as_mut().is_some_and(J::has_work));
@@ -137,14 +138,15 @@ impl<J: Job> IdleCheck for Scheduled<J> {
 }
 
 struct Jobs {
-    jobs: Vec<Weak<dyn IdleCheck>>,
+    jobs: Vec<Weak<dyn PeriodicCheck>>,
     /// The fork count of the process that runs the timer thread, while that thread runs.
     timer: Option<u64>,
 }
 
 static JOBS: Mutex<Jobs> = Mutex::new(Jobs { jobs: Vec::new(), timer: None });
 
-fn register(job: Weak<dyn IdleCheck>) -> io::Result<()> {
+/// Has `job` checked every two seconds, until it is dropped.
+pub fn register(job: Weak<dyn PeriodicCheck>) -> io::Result<()> {
     let mut all = JOBS.lock();
     if all.timer != Some(Os.forks()) {
         Os.spawn("maniac-poll", Box::new(threads::restarting(check_idle_jobs)))?;
@@ -164,6 +166,6 @@ fn check_idle_jobs() {
         }
         let jobs = all.jobs.clone();
         drop(all);
-        jobs.iter().filter_map(Weak::upgrade).for_each(IdleCheck::check);
+        jobs.iter().filter_map(Weak::upgrade).for_each(PeriodicCheck::check);
     }
 }

@@ -1,10 +1,11 @@
-//! One uninterrupted period of following, which begins with a comparison of all pages.
+//! One uninterrupted period of following, which begins with a comparison.
 
 use maniac_base::{BranchId, PageSource};
-use maniac_disk::Disk;
 use maniac_disk::os::Os;
+use maniac_disk::{Disk, Stat};
 use maniac_store::Store;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::error::{FollowError, Result};
 use crate::files::app_file::{AppFile, Role};
@@ -13,6 +14,8 @@ use crate::files::events::FileEvents;
 use crate::files::watcher::Event;
 use crate::poll::{Attempt, Poll, require};
 use crate::recorder::Recorder;
+use crate::resume::baseline::{Baseline, CommonPages, FileStamp};
+use crate::resume::verifier::Verifier;
 use crate::rollback::journal_file::MAGIC;
 use crate::rollback::reader::RollbackReader;
 use crate::wal::reader::WalReader;
@@ -26,8 +29,40 @@ enum Reader {
     Rollback(Box<RollbackReader>),
 }
 
+impl Reader {
+    fn file(&self) -> Option<(&DatabaseFile, &DatabaseHeader)> {
+        match self {
+            Reader::Empty => None,
+            Reader::Wal(reader) => Some(reader.file()),
+            Reader::Rollback(reader) => Some(reader.file()),
+        }
+    }
+
+    fn is_resumed(&self) -> bool {
+        match self {
+            Reader::Empty => false,
+            Reader::Wal(reader) => reader.is_resumed,
+            Reader::Rollback(reader) => reader.is_resumed,
+        }
+    }
+
+    /// The last poll must have been current. The result holds unless the file has been written
+    /// since that poll began.
+    fn common_pages(&self, recorder: &Recorder) -> Result<Option<CommonPages>> {
+        let stored_pages = self.file().map_or(Ok(0), |(database, format)| database.stored_pages(format.page_size))?;
+        let last = stored_pages.min(recorder.head().page_count());
+        match self {
+            Reader::Empty => Ok(None),
+            Reader::Wal(reader) => Ok(reader.common_pages(last)),
+            Reader::Rollback(reader) => reader.common_pages(last),
+        }
+    }
+}
+
 pub struct Session {
     reader: Reader,
+    /// Exists while the session relies on a baseline.
+    verifier: Option<Verifier>,
     page_size: u64,
     /// The length of the file at the start.
     pub file_bytes: u64,
@@ -35,14 +70,19 @@ pub struct Session {
 
 impl Session {
     /// Opens the file, and selects its reader. `recorded` is the result of [`Session::close`].
-    pub fn open(store: &Arc<Store>, events: &mut FileEvents, recorded: Option<DatabaseHeader>) -> Result<Session> {
+    pub fn open(
+        store: &Arc<Store>,
+        events: &mut FileEvents,
+        recorded: Option<DatabaseHeader>,
+        baseline: Option<Baseline>,
+    ) -> Result<Session> {
         events.restart();
         let path = events.database();
         let database = DatabaseFile::open(path)?;
         let (file_bytes, page_size) = (database.file.stat()?.length, store.page_size() as usize);
         let Some(header) = database.header()? else {
             return match store.newest_snapshot(BranchId::MAIN)?.1.page_count() {
-                0 => Ok(Session { reader: Reader::Empty, page_size: 0, file_bytes }),
+                0 => Ok(Session { reader: Reader::Empty, verifier: None, page_size: 0, file_bytes }),
                 _ => Err(database.busy(EMPTIED)),
             };
         };
@@ -54,14 +94,15 @@ impl Session {
             );
             return Err(FollowError::refused(path, reason));
         }
+        let verifier = baseline.is_some().then(Verifier::new);
         // SQLite first rolls back a journal, and then uses an existing WAL whatever the header says.
         let journal = AppFile::open(path, Role::Journal)?.map(|journal| journal.read_array(0)).transpose()?;
         let has_wal = Os.stat(&Role::Wal.path(path)).is_ok_and(|wal| wal.length > 0);
         let reader = match has_wal || header.is_wal && journal.flatten() != Some(MAGIC) {
-            true => Reader::Wal(Box::new(WalReader::new(database, header))),
-            false => Reader::Rollback(Box::new(RollbackReader::new(database, header, recorded))),
+            true => Reader::Wal(Box::new(WalReader::new(database, header, baseline))),
+            false => Reader::Rollback(Box::new(RollbackReader::new(database, header, recorded, baseline))),
         };
-        Ok(Session { reader, page_size: header.page_size as u64, file_bytes })
+        Ok(Session { reader, verifier, page_size: header.page_size as u64, file_bytes })
     }
 
     pub fn is_wal(&self) -> bool {
@@ -88,7 +129,33 @@ impl Session {
         if let Reader::Wal(reader) = &self.reader { reader.has_work() } else { Ok(false) }
     }
 
+    /// Returns the time until the background comparison continues, or `None` if none is needed.
+    pub fn verification_delay(&self) -> Option<Duration> {
+        self.verifier.as_ref().map(Verifier::delay)
+    }
+
+    /// Returns a baseline if the file still has `stat`, which was read before a current poll.
+    pub fn baseline(&self, stat: Stat, recorder: &Recorder) -> Result<Option<Baseline>> {
+        let Some(((database, _), pages)) = self.reader.file().zip(self.reader.common_pages(recorder)?) else {
+            return Ok(None);
+        };
+        let (stamp, now) = FileStamp::read(database)?;
+        Ok((now == stat).then_some(Baseline { stamp, pages }))
+    }
+
     pub fn poll(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Poll> {
+        let poll = self.poll_reader(events, recorder)?;
+        self.verifier.take_if(|_| !self.reader.is_resumed());
+        if let Some(verifier) = self.verifier.as_mut().filter(|verifier| poll == Poll::Current && verifier.is_due())
+            && let Some((file, common)) = self.reader.file().zip(self.reader.common_pages(recorder)?)
+            && verifier.step(file, &common, recorder)?
+        {
+            self.verifier = None;
+        }
+        Ok(poll)
+    }
+
+    fn poll_reader(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Poll> {
         match &mut self.reader {
             Reader::Wal(reader) => reader.poll(events, recorder),
             Reader::Rollback(reader) => reader.poll(events, recorder),

@@ -6,10 +6,12 @@
 use std::path::PathBuf;
 
 use maniac_base::Kind;
-use maniac_disk::{File, Open};
+use maniac_disk::os::Os;
+use maniac_disk::{Disk, File, Open};
 use maniac_store::Store;
 
 use crate::error::{FollowError, Result};
+use crate::poll::CHUNK_BYTES;
 
 const NAME: &str = "FOLLOWER";
 const MAX_BYTES: usize = 4096;
@@ -23,19 +25,53 @@ mod at {
     pub const IS_WAL: usize = 40;
     /// UTF-8, up to a zero byte.
     pub const ERROR: usize = 41;
+    pub const LAST_WORK: usize = 4056;
+    pub const CHECKED_BYTES: usize = 4064;
     pub const DIRECTORY: usize = 4080;
+}
+
+/// The work for which a caller is waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// The follower compares the file with the store.
+    Comparing,
+    /// The follower checks the structure of all pages.
+    Checking,
+    /// The follower writes a version, or waits for a lock. The amount of work is unknown.
+    Recording,
 }
 
 pub struct Status {
     pub answer: u64,
     /// The completed and the total bytes of the newest comparison.
     pub progress: (u64, u64),
+    /// The same for a running check of the structure.
+    checked: (u64, u64),
+    /// Changes while the follower works on something that has no other measure of progress.
+    last_work: u64,
     /// When the follower was last active, in milliseconds since the Unix epoch.
     pub heartbeat_ms: i64,
     pub is_wal: bool,
     /// The device and the inode of the followed file's directory.
     pub directory: (u64, u64),
     pub error: Option<FollowError>,
+}
+
+impl Status {
+    /// Returns the phase, with its completed and its total bytes.
+    pub fn phase(&self) -> (Phase, (u64, u64)) {
+        if self.checked.1 > 0 {
+            (Phase::Checking, self.checked)
+        } else if self.progress.1.saturating_sub(self.progress.0) > CHUNK_BYTES as u64 {
+            (Phase::Comparing, self.progress)
+        } else {
+            (Phase::Recording, (0, 0))
+        }
+    }
+
+    pub fn has_advanced_since(&self, earlier: &Status) -> bool {
+        (self.progress, self.checked, self.last_work) != (earlier.progress, earlier.checked, earlier.last_work)
+    }
 }
 
 pub struct StatusFile {
@@ -74,8 +110,18 @@ impl StatusFile {
         self.write([done.to_le_bytes(), total.to_le_bytes()].as_flattened(), at::COMPARED_BYTES)
     }
 
-    pub fn heartbeat(&self, store: &Store) -> Result<()> {
-        self.write(&store.now_ms().to_le_bytes(), at::HEARTBEAT)
+    /// A total of 0 ends the check.
+    pub fn set_checked(&self, done: u64, total: u64) -> Result<()> {
+        self.write([done.to_le_bytes(), total.to_le_bytes()].as_flattened(), at::CHECKED_BYTES)
+    }
+
+    pub fn heartbeat(&self) -> Result<()> {
+        self.write(&Os.now_ms().to_le_bytes(), at::HEARTBEAT)
+    }
+
+    /// Writes a heartbeat that also restarts the timeouts of waiting callers.
+    pub fn record_work(&self) -> Result<()> {
+        self.write(&Os.now_ms().to_le_bytes(), at::LAST_WORK).and_then(|()| self.heartbeat())
     }
 
     pub fn set_wal(&self, is_wal: bool) -> Result<()> {
@@ -88,7 +134,7 @@ impl StatusFile {
 
     /// Sets the error. An empty message clears it.
     pub fn set_error(&self, message: &str) -> Result<()> {
-        let message = &message[..message.floor_char_boundary(at::DIRECTORY - at::ERROR - 1)];
+        let message = &message[..message.floor_char_boundary(at::LAST_WORK - at::ERROR - 1)];
         self.write(&[message.as_bytes(), &[0]].concat(), at::ERROR)
     }
 
@@ -99,6 +145,8 @@ impl StatusFile {
         Ok(Status {
             answer: number(at::ANSWER),
             progress: (number(at::COMPARED_BYTES), number(at::TOTAL_BYTES)),
+            checked: (number(at::CHECKED_BYTES), number(at::CHECKED_BYTES + 8)),
+            last_work: number(at::LAST_WORK),
             heartbeat_ms: number(at::HEARTBEAT) as i64,
             is_wal: bytes[at::IS_WAL] == 1,
             directory: (number(at::DIRECTORY), number(at::DIRECTORY + 8)),

@@ -17,6 +17,9 @@ const NO_PARENT: PageNo = PageNo(0);
 const LOOSE: PageNo = PageNo(u32::MAX);
 /// The offset of the number of free pages in the header.
 const FREELIST_COUNT_OFFSET: usize = 36;
+/// The roles in the order of their stored numbers, from 1. Higher numbers are overflow pages.
+const ROLES: [Role; 6] = [Role::Schema, Role::Root, Role::Table, Role::Index, Role::FreeTrunk, Role::FreeLeaf];
+const FIRST_OVERFLOW: u64 = ROLES.len() as u64 + 1;
 
 type Result<T> = std::result::Result<T, FormatError>;
 
@@ -67,6 +70,36 @@ impl Structure {
             }
         }
         self.walk(&old, &new)
+    }
+
+    /// Writes the role and the parent of each page, or 0 for a page to which nothing refers.
+    pub fn encode(&self, page_count: u32, mut write: impl FnMut(u64)) {
+        for node in (1..=page_count).map(|no| self.node(PageNo(no))) {
+            write(node.map_or(0, |node| match node.role {
+                Role::Overflow(rest) => FIRST_OVERFLOW + u64::from(rest),
+                role => 1 + ROLES.iter().position(|other| *other == role).expect("all roles are listed") as u64,
+            }));
+            node.iter().for_each(|node| write(node.parent.0.into()));
+        }
+    }
+
+    /// Reverses [`Structure::encode`]. Returns `None` if a number is missing or too large.
+    pub fn decode(page_count: u32, mut read: impl FnMut() -> Option<u64>) -> Option<Structure> {
+        let mut structure = Structure { nodes: vec![None; page_count as usize + 1], ..Structure::default() };
+        for no in (1..=page_count).map(PageNo) {
+            let role = match read()? {
+                0 => continue,
+                number @ 1..FIRST_OVERFLOW => ROLES[number as usize - 1],
+                number => Role::Overflow((number - FIRST_OVERFLOW).try_into().ok()?),
+            };
+            structure.set(no, Some(Node { parent: PageNo(read()?.try_into().ok()?), role }));
+        }
+        Some(structure)
+    }
+
+    /// Returns true for a leaf of the freelist, whose content is irrelevant.
+    pub fn is_free(&self, no: PageNo) -> bool {
+        self.node(no).is_some_and(|node| node.role == Role::FreeLeaf)
     }
 
     fn node(&self, no: PageNo) -> Option<Node> {

@@ -3,14 +3,19 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use maniac_disk::os::Os;
+use maniac_disk::{Disk, Stat};
 use maniac_store::{Store, Task, TaskLock};
 
 use crate::error::{FollowError, Result};
 use crate::files::database::{DatabaseHeader, check_writers};
-use crate::files::events::{CLOCK_TICK, FileEvents};
+use crate::files::events::{CLOCK_TICK, FileEvents, time_to_next_tick};
+use crate::heartbeat::Heartbeat;
 use crate::location::Location;
 use crate::poll::{Attempt, Poll, Stop};
 use crate::recorder::Recorder;
+use crate::resume::baseline::FileStamp;
+use crate::resume::resume_file::ResumeFile;
 use crate::scheduler::{Job, MIN_POLL_INTERVAL, Next, Waker};
 use crate::session::Session;
 use crate::status_file::StatusFile;
@@ -36,7 +41,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The follower's side of the status file.
 struct Reporter {
-    status: StatusFile,
+    status: Arc<StatusFile>,
     /// The newest request that has been answered.
     answered: u64,
     /// The newest request when the current session began.
@@ -77,6 +82,10 @@ pub struct Worker {
     store: Arc<Store>,
     location: Location,
     reporter: Reporter,
+    heartbeat: Arc<Heartbeat>,
+    resume_file: ResumeFile,
+    /// A baseline is saved after the first comparison, and when the follower stops.
+    is_baseline_due: bool,
     events: FileEvents,
     session: Option<Session>,
     recorder: Option<Recorder>,
@@ -92,7 +101,7 @@ pub struct Worker {
 
 impl Job for Worker {
     fn step(&mut self) -> Next {
-        self.try_step().unwrap_or_else(|error| {
+        self.heartbeat.clone().during(|| self.try_step()).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot update the follower's state");
             self.close_session();
             Next::After(RETRY_DELAY)
@@ -118,9 +127,18 @@ impl Job for Worker {
 }
 
 impl Worker {
-    pub fn new(store: Arc<Store>, location: Location, status: StatusFile, waker: Waker) -> Worker {
+    pub fn new(
+        store: Arc<Store>,
+        location: Location,
+        status: Arc<StatusFile>,
+        heartbeat: Arc<Heartbeat>,
+        waker: Waker,
+    ) -> Worker {
         Worker {
+            resume_file: ResumeFile::new(&store),
+            is_baseline_due: true,
             store,
+            heartbeat,
             events: FileEvents::new(&location.path, &status.path, waker),
             location,
             reporter: Reporter { status, answered: 0, attempted: 0, pending: None, stale_since: None, message: None },
@@ -200,7 +218,7 @@ impl Worker {
         } else if let Err(error) = maniac_remote::resume(&self.store) {
             tracing::warn!(%error, "cannot start the uploader");
         }
-        self.reporter.status.heartbeat(&self.store).map(|()| true)
+        self.reporter.status.heartbeat().map(|()| true)
     }
 
     /// Looks for the changes that raise no file event.
@@ -227,16 +245,56 @@ impl Worker {
     }
 
     fn poll(&mut self, checks_file: bool) -> Attempt<Poll> {
+        let poll = self.poll_session(checks_file);
+        // The cause may be a change that the file's stamp does not show.
+        if poll.is_err()
+            && let Err(error) = self.resume_file.remove(&self.store)
+        {
+            tracing::warn!(%error, "cannot discard the follower's baseline");
+        }
+        poll
+    }
+
+    fn open_session(&mut self) -> Result<()> {
+        (self.comparison_time, self.compared_at) = (Duration::ZERO, Instant::now());
+        let (status, mut baseline) = (&self.reporter.status, None);
+        self.location.check_link()?;
+        self.location.save(&self.store, status)?;
+        let recorder = match &mut self.recorder {
+            Some(recorder) => recorder,
+            none => {
+                let recorder = none.insert(Recorder::new(&self.store, status.clone())?);
+                if let Some((loaded, structure)) = self.resume_file.load(recorder.head())? {
+                    recorder.adopt(structure);
+                    baseline = Some(loaded);
+                }
+                recorder
+            }
+        };
+        let session =
+            self.session.insert(Session::open(&self.store, &mut self.events, self.recorded.take(), baseline)?);
+        status.set_wal(session.is_wal())?;
+        status.set_progress(0, session.file_bytes)?;
+        recorder.begin_comparison(session.file_bytes)
+    }
+
+    /// Saves a baseline if one can be proved. `stat` was read before a poll that was current.
+    fn save_baseline(&mut self, stat: Stat) -> Result<()> {
+        if let Some((session, recorder)) = self.session.as_ref().zip(self.recorder.as_ref())
+            && let Some(structure) = recorder.structure()
+            && self.events.is_empty()
+            && let Some(baseline) = session.baseline(stat, recorder)?
+        {
+            self.is_baseline_due = false;
+            self.resume_file.save(recorder.head(), &baseline, structure, session.verification_delay().is_none())?;
+        }
+        Ok(())
+    }
+
+    fn poll_session(&mut self, checks_file: bool) -> Attempt<Poll> {
         let is_new = self.session.is_none();
         if is_new {
-            (self.comparison_time, self.compared_at) = (Duration::ZERO, Instant::now());
-            self.location.check_link()?;
-            self.location.save(&self.store, &self.reporter.status)?;
-            let session = self.session.insert(Session::open(&self.store, &mut self.events, self.recorded.take())?);
-            self.reporter.status.set_wal(session.is_wal())?;
-            self.reporter.status.set_progress(0, session.file_bytes)?;
-            let recorder = self.recorder.take().map_or_else(|| Recorder::new(&self.store), Ok)?;
-            self.recorder.insert(recorder).begin_comparison(session.file_bytes)?;
+            self.open_session()?;
         } else if checks_file {
             self.check_file()?;
         }
@@ -246,6 +304,7 @@ impl Worker {
         }
         recorder.maintain()?;
         let (start, was_comparing) = (Instant::now(), session.compared_bytes().is_some());
+        let stat = self.events.stable_database_stat().filter(|stat| self.is_baseline_due && FileStamp::is_useful(stat));
         let poll = session.poll(&mut self.events, recorder);
         match session.compared_bytes() {
             Some(bytes) => {
@@ -259,6 +318,11 @@ impl Worker {
                 self.reporter.status.set_progress(session.file_bytes, session.file_bytes)?;
             }
             None => {}
+        }
+        if let (Ok(Poll::Current), Some(stat)) = (&poll, stat)
+            && let Err(error) = self.save_baseline(stat)
+        {
+            tracing::warn!(%error, "cannot save the follower's baseline");
         }
         poll
     }
@@ -285,15 +349,23 @@ impl Worker {
         }
         if let Some((request, 0)) = reporter.pending {
             reporter.answer(&self.store, request)?;
+        } else if request != reporter.answered {
+            // A large transaction takes many short steps.
+            reporter.status.record_work()?;
         }
         let idle_time = self.events.idle_time();
         let interval = (idle_time / IDLE_TIME_PER_INTERVAL).max(MIN_POLL_INTERVAL);
-        Ok(match poll {
+        let next = match poll {
             _ if poll != Poll::Current || backlog > 0 || request != reporter.answered => Next::After(Duration::ZERO),
             _ if self.events.is_polled() => Next::After(interval.min(MAX_POLL_INTERVAL)),
             _ if idle_time >= IDLE_TIMEOUT || !self.events.has_changed() => Next::Idle,
             _ if self.session.as_ref().is_some_and(Session::is_wal) => Next::After(interval),
             _ => Next::After(CHECK_INTERVAL),
+        };
+        Ok(match (next, self.session.as_ref().and_then(Session::verification_delay)) {
+            (Next::After(pause), Some(delay)) => Next::After(pause.min(delay)),
+            (_, Some(delay)) => Next::After(delay),
+            (next, None) => next,
         })
     }
 
@@ -323,6 +395,22 @@ impl Worker {
         if self.lock.is_none() {
             return;
         }
+        self.heartbeat.clone().during(|| self.record_last_transactions());
+        self.close_session();
+        self.recorder = None;
+        // The rest may take long, and no caller must wait for an answer meanwhile.
+        self.lock = None;
+        self.store.checkpointer().run_before_close();
+        if let Err(error) = maniac_remote::finish(&self.store) {
+            tracing::warn!(%error, "the final upload failed");
+        }
+    }
+
+    fn record_last_transactions(&mut self) {
+        if let Some(stat) = Os.stat(&self.location.path).ok().filter(FileStamp::is_useful) {
+            Os.sleep(time_to_next_tick(&stat, Os.now_ms()));
+            self.is_baseline_due = true;
+        }
         let deadline = Instant::now() + STOP_TIMEOUT;
         while self.recorder.is_some() && self.store.is_in_place() && Instant::now() < deadline {
             match self.poll(true) {
@@ -334,12 +422,6 @@ impl Worker {
                     break;
                 }
             }
-        }
-        self.close_session();
-        self.recorder = None;
-        self.store.checkpointer().run_before_close();
-        if let Err(error) = maniac_remote::finish(&self.store) {
-            tracing::warn!(%error, "the final upload failed");
         }
     }
 }

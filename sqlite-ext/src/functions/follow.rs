@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use maniac_base::BranchId;
 use maniac_disk::os::path_from_bytes;
-use maniac_follow::FileFollower;
+use maniac_follow::{FileFollower, Phase};
 use rusqlite::Result;
 use rusqlite::functions::Context;
 use rusqlite::types::{Value, ValueRef};
 
-use super::caller::{connection, flag, progress};
+use super::caller::{connection, flag, should_continue};
+use super::progress::Progress;
 use super::transfer::check_is_path;
 use crate::connection::with_session;
 use crate::errors::{VfsError, invalid_call, sql};
 
-/// The call fails if a follower in another process makes no progress for this long.
+/// The call fails if the follower does no work for this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A followed file names its store even after it is lost. A path that is not UTF-8 is a blob.
@@ -29,10 +30,30 @@ pub fn store_of(context: &Context<'_>) -> Result<Value> {
     }))
 }
 
+/// Returns a closure that shows a bar for each phase, and returns false after an interrupt.
+fn phase_progress(context: &Context<'_>) -> Result<impl FnMut(Phase, (u64, u64)) -> bool> {
+    let (should_continue, mut current) = (should_continue(context)?, None::<(Phase, Progress)>);
+    Ok(move |phase, (done, total)| {
+        let verb = match phase {
+            Phase::Comparing => "compared",
+            Phase::Checking => "checked",
+            Phase::Recording => "recording",
+        };
+        current.take_if(|(earlier, _)| *earlier != phase);
+        let (_, bar) = current.get_or_insert_with(|| (phase, Progress::new(verb)));
+        if phase == Phase::Recording {
+            bar.report_elapsed()
+        } else {
+            bar.report(done, total)
+        }
+        should_continue()
+    })
+}
+
 pub fn call(context: &Context<'_>) -> Result<i64> {
     let path: Option<String> = context.get(0)?;
     let replaces = flag(context, 1, "replace", "maniac_follow takes a path, and optionally 'replace'")?;
-    let mut report = progress(context, "compared")?;
+    let mut report = phase_progress(context)?;
     with_session(&*connection(context)?, |session| {
         if session.database.has_write_transaction() {
             return Err(VfsError::input("maniac_follow cannot run inside a transaction that writes; commit first"));

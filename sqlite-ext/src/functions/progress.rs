@@ -9,6 +9,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 const DELAY: Duration = Duration::from_secs(1);
 const TEMPLATE: &str = "maniac: {percent:>3}% {msg} [{wide_bar}] {decimal_bytes_per_sec}, {eta} left";
 const PERCENT_TEMPLATE: &str = "maniac: {percent:>3}% {msg} [{wide_bar}] {prefix}, {eta} left";
+const ELAPSED_TEMPLATE: &str = "maniac: {msg} for {elapsed}";
 
 /// A bar with the rate and the remaining time. Dropping it erases the bar.
 pub struct Progress {
@@ -31,6 +32,11 @@ impl Progress {
     pub fn report_percent(&self, phase: &'static str, percent: u8) {
         self.update(PERCENT_TEMPLATE, percent.into(), 100);
         self.bar.get().iter().filter(|bar| bar.prefix() != phase).for_each(|bar| bar.set_prefix(phase));
+    }
+
+    /// Shows only the time, for work whose amount is unknown.
+    pub fn report_elapsed(&self) {
+        self.update(ELAPSED_TEMPLATE, 0, 1);
     }
 
     fn update(&self, template: &str, completed: u64, total: u64) {

@@ -39,6 +39,28 @@ pub fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
+/// The CPU clock of one thread, which other threads of the process can read.
+#[derive(Clone, Copy)]
+pub struct ThreadClock(libc::clockid_t);
+
+impl ThreadClock {
+    /// Returns the clock of the calling thread, if the system has one.
+    pub fn current() -> Option<ThreadClock> {
+        let mut clock = 0;
+        // SAFETY: the thread exists, and `clock` outlives the call.
+        (unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &raw mut clock) } == 0)
+            .then_some(ThreadClock(clock))
+    }
+
+    /// Returns the CPU time that the thread has used, or `None` after it has ended.
+    pub fn read(self) -> Option<Duration> {
+        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        // SAFETY: the kernel validates the clock, and `time` outlives the call.
+        (unsafe { libc::clock_gettime(self.0, &raw mut time) } == 0)
+            .then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
+    }
+}
+
 /// Returns true if the calling thread is the main thread of the process.
 pub fn is_main_thread() -> bool {
     // SAFETY: both calls only return an id. On Linux, the main thread has the id of its process.

@@ -72,6 +72,11 @@ impl FileEvents {
         self.stats[Role::Database as usize]
     }
 
+    /// Like [`FileEvents::database_stat`], but only if each later write changes the metadata.
+    pub fn stable_database_stat(&self) -> Option<Stat> {
+        self.database_stat().filter(|stat| time_to_next_tick(stat, self.verified_ms).is_zero())
+    }
+
     fn directory(&self) -> &Path {
         self.database().parent().unwrap_or(self.database())
     }

@@ -6,11 +6,14 @@
 use std::collections::BTreeSet;
 
 use maniac_base::PageNo;
+use maniac_disk::os::LockMode;
 
+use crate::error::Result;
 use crate::files::database::{DatabaseFile, DatabaseHeader, INCOMPLETE};
 use crate::files::events::FileEvents;
 use crate::poll::{Attempt, CHUNK_BYTES, Poll, Stop, require};
 use crate::recorder::Recorder;
+use crate::resume::baseline::{Baseline, CommonPages};
 use crate::rollback::freelist::parse_trunk;
 use crate::rollback::journals::{CHANGING, Journals, LOCKED};
 
@@ -56,16 +59,40 @@ pub struct RollbackReader {
     is_comparing: bool,
     /// The header of the newest recorded state, which may be that of an earlier reader.
     recorded: Option<DatabaseHeader>,
+    baseline: Option<Baseline>,
+    /// The comparison has skipped the pages of the baseline.
+    pub is_resumed: bool,
 }
 
 impl RollbackReader {
-    pub fn new(database: DatabaseFile, format: DatabaseHeader, recorded: Option<DatabaseHeader>) -> RollbackReader {
+    pub fn new(
+        database: DatabaseFile,
+        format: DatabaseHeader,
+        recorded: Option<DatabaseHeader>,
+        baseline: Option<Baseline>,
+    ) -> RollbackReader {
         RollbackReader {
             journals: Journals::new(database, format),
             pending: Some(Pending::after(0)),
             is_comparing: true,
             recorded,
+            baseline,
+            is_resumed: false,
         }
+    }
+
+    pub fn file(&self) -> (&DatabaseFile, &DatabaseHeader) {
+        (&self.journals.database, &self.journals.format)
+    }
+
+    /// Returns the common pages up to `last`, if the file has the recorded state and no writer.
+    pub fn common_pages(&self, last: u32) -> Result<Option<CommonPages>> {
+        let is_recorded = self.pending.is_none() && !self.has_writer()?;
+        Ok(is_recorded.then(|| CommonPages { last, except: BTreeSet::new(), backfilled: 0 }))
+    }
+
+    fn has_writer(&self) -> Result<bool> {
+        Ok(self.journals.later().next().is_some() || self.journals.database.lock()? == Some(LockMode::Exclusive))
     }
 
     /// Returns the number of compared pages, until the comparison has been committed.
@@ -81,6 +108,12 @@ impl RollbackReader {
     /// Records the finished transactions, or compares one batch of pages.
     pub fn poll(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Poll> {
         self.journals.refresh(events)?;
+        if let Some(baseline) = self.baseline.take()
+            && !self.has_writer()?
+            && let Some((known_pages, pages)) = baseline.confirm(&self.journals.database, 0)?
+        {
+            (self.pending, self.is_resumed) = (Some(Pending { pages, ..Pending::after(known_pages) }), true);
+        }
         let mut remaining = self.journals.finished();
         while remaining > 0 || self.pending.is_some() {
             let finished = self.journals.finished();

@@ -1,5 +1,6 @@
 //! Reads each committed frame once, across restarts and deletions of the WAL, or reports a gap.
 
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use crate::files::app_file::{AppFile, Role};
 use crate::files::database::{DatabaseFile, DatabaseHeader, INCOMPLETE};
 use crate::files::events::{CLOCK_TICK, FileEvents};
 use crate::poll::{Attempt, Poll, Stop, require};
+use crate::resume::baseline::CommonPages;
 use crate::wal::files::{Exposure, MISSED, Presence, REWRITTEN, WalFiles};
 use crate::wal::frame_queue::FrameQueue;
 use crate::wal::index::{Hold, IndexHeader, WalIndex};
@@ -43,6 +45,9 @@ struct Position {
     last_frame: Option<FrameHeader>,
     /// The number and the usable bytes of its page, until it is known to be checkpointed.
     last_page: Option<(u32, Vec<u8>)>,
+    /// The pages of all frames, and the smallest size that they commit, for the same time.
+    pages: BTreeSet<u32>,
+    min_page_count: Option<u32>,
     /// One of the frames lacks its salt, so a recovery would take it back.
     has_invalid_frame: bool,
     /// The checksums have been searched for commits since the index was last used.
@@ -63,6 +68,8 @@ fn backfill_of(header: IndexHeader) -> (Salt, u32, u32) {
 pub struct WalCursor {
     pub database: DatabaseFile,
     pub format: DatabaseHeader,
+    /// The number of frames that were not read, because they were checkpointed at the start.
+    pub skipped_frames: u32,
     files: WalFiles,
     position: Position,
     /// The index's header at the last poll.
@@ -79,6 +86,7 @@ impl WalCursor {
         WalCursor {
             database,
             format,
+            skipped_frames: 0,
             files,
             position,
             last_header: None,
@@ -93,6 +101,16 @@ impl WalCursor {
             Presence::Absent => Ok(self.database.lock()? == Some(LockMode::Shared)),
             _ => Ok(self.trusted_header()? != self.last_header),
         }
+    }
+
+    /// Returns the pages up to `last` in which the database file has the state that was read.
+    /// Returns `None` while a write to the file is unexplained.
+    pub fn common_pages(&self, last: u32) -> Option<CommonPages> {
+        (!self.files.evidence.has_unexplained_write).then(|| CommonPages {
+            last: last.min(self.position.min_page_count.unwrap_or(last)),
+            except: self.position.pages.clone(),
+            backfilled: self.last_header.map_or(0, |header| header.backfilled),
+        })
     }
 
     /// Queues the new committed frames.
@@ -213,6 +231,9 @@ impl WalCursor {
         self.position.last_frame = Some(last.header());
         self.position.last_page = Some((last.page_no().0, last.page()[..self.format.usable_size].to_vec()));
         self.position.has_invalid_frame |= frames.iter().any(|frame| !frame.has_salt(end.salt));
+        self.position.pages.extend(frames.iter().map(|frame| frame.page_no().0));
+        self.position.min_page_count =
+            frames.iter().filter_map(|frame| frame.commit_size()).chain(self.position.min_page_count).min();
         queue.push(frames);
         Ok(())
     }
@@ -225,6 +246,7 @@ impl WalCursor {
             let frames = header.map_or(0, |header| header.backfilled.min(end.frames));
             let last_frame = frames.checked_sub(1).map(|last| self.wal().frame_header(last)).transpose()?.flatten();
             self.position = Position { end: End { frames, ..end }, last_frame, ..Position::default() };
+            self.skipped_frames = frames;
             return Ok(());
         } else if read.frames > 0 && read.salt == end.salt {
             let is_same =
@@ -260,7 +282,7 @@ impl WalCursor {
             let is_newest =
                 |index: &WalIndex| Ok::<_, FollowError>(index.header()? == Some(*header) && index.is_in_use()?);
             require(self.is_checkpointed()? || !self.files.index.as_ref().map_or(Ok(false), is_newest)?, REWRITTEN)?;
-            self.position.last_page = None;
+            (self.position.last_page, self.position.pages, self.position.min_page_count) = Default::default();
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ use crate::files::database::{DatabaseFile, DatabaseHeader, INCOMPLETE};
 use crate::files::events::FileEvents;
 use crate::poll::{Attempt, CHUNK_BYTES, Poll, Stop};
 use crate::recorder::Recorder;
+use crate::resume::baseline::{Baseline, CommonPages};
 use crate::wal::cursor::WalCursor;
 use crate::wal::frame_queue::FrameQueue;
 use crate::wal::log_file::Frames;
@@ -18,6 +19,8 @@ use crate::wal::log_file::Frames;
 #[derive(Default)]
 struct Comparison {
     compared_pages: u32,
+    /// The pages up to `compared_pages` that a baseline has left to be read.
+    unread: BTreeSet<u32>,
     from_frames: BTreeSet<PageNo>,
     /// The size of the database after the newest commit in a WAL.
     committed_pages: Option<u32>,
@@ -31,12 +34,30 @@ pub struct WalReader {
     cursor: WalCursor,
     queue: FrameQueue,
     comparison: Option<Comparison>,
+    baseline: Option<Baseline>,
+    /// The comparison has skipped the pages of the baseline.
+    pub is_resumed: bool,
 }
 
 impl WalReader {
-    pub fn new(database: DatabaseFile, format: DatabaseHeader) -> WalReader {
+    pub fn new(database: DatabaseFile, format: DatabaseHeader, baseline: Option<Baseline>) -> WalReader {
         let (queue, comparison) = Default::default();
-        WalReader { cursor: WalCursor::new(database, format), queue, comparison: Some(comparison) }
+        WalReader {
+            cursor: WalCursor::new(database, format),
+            queue,
+            comparison: Some(comparison),
+            baseline,
+            is_resumed: false,
+        }
+    }
+
+    pub fn file(&self) -> (&DatabaseFile, &DatabaseHeader) {
+        (&self.cursor.database, &self.cursor.format)
+    }
+
+    /// Returns the common pages up to `last`, if all frames that were read are recorded.
+    pub fn common_pages(&self, last: u32) -> Option<CommonPages> {
+        if self.comparison.is_none() && self.queue.len() == 0 { self.cursor.common_pages(last) } else { None }
     }
 
     /// Returns the number of compared pages, until the comparison has been committed.
@@ -92,6 +113,12 @@ impl WalReader {
             }
         }
         let comparison = self.comparison.as_mut().expect("a comparison is running");
+        // The cursor has its position now, so it reads the frames of each later checkpoint.
+        if let Some(baseline) = self.baseline.take()
+            && let Some(start) = baseline.confirm(&self.cursor.database, self.cursor.skipped_frames)?
+        {
+            ((comparison.compared_pages, comparison.unread), self.is_resumed) = (start, true);
+        }
         let Some(file_pages) = comparison.file_pages else {
             comparison.compare_chunk(&self.cursor.database, &self.cursor.format, recorder)?;
             return Ok(Poll::Deferred);
@@ -123,6 +150,18 @@ impl Comparison {
         format: &DatabaseHeader,
         recorder: &mut Recorder,
     ) -> Result<()> {
+        let mut page = vec![0; format.page_size];
+        for no in std::iter::from_fn(|| self.unread.pop_first()).take(CHUNK_BYTES / format.page_size) {
+            // A checkpoint may have truncated the file since.
+            if !self.from_frames.contains(&PageNo(no))
+                && database.file.read(&mut page, format.offset(no))? == page.len()
+            {
+                recorder.write_if_changed(PageNo(no), &page)?;
+            }
+        }
+        if !self.unread.is_empty() {
+            return Ok(());
+        }
         let remaining = database.stored_pages(format.page_size)?.saturating_sub(self.compared_pages);
         let mut chunk = vec![0; CHUNK_BYTES.min(remaining as usize * format.page_size)];
         let length = database.file.read(&mut chunk, format.offset(self.compared_pages + 1))?;

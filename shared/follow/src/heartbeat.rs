@@ -1,0 +1,45 @@
+//! Shows other processes that a follower is working, while one of its steps takes long.
+//!
+//! The evidence is the CPU time of the step's thread. It advances with each slow write and each
+//! attempt to take a lock, and stands still if the thread is suspended or stuck in a system call.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_disk::os::ThreadClock;
+use parking_lot::Mutex;
+
+use crate::scheduler::PeriodicCheck;
+use crate::status_file::StatusFile;
+
+pub struct Heartbeat {
+    status: Arc<StatusFile>,
+    /// The clock of the running step, and its time at the last check during that step.
+    step: Mutex<Option<(ThreadClock, Option<Duration>)>>,
+}
+
+impl Heartbeat {
+    pub fn new(status: Arc<StatusFile>) -> Arc<Heartbeat> {
+        Arc::new(Heartbeat { status, step: Mutex::new(None) })
+    }
+
+    /// Watches the calling thread until `step` returns.
+    pub fn during<T>(&self, step: impl FnOnce() -> T) -> T {
+        *self.step.lock() = ThreadClock::current().map(|clock| (clock, None));
+        let result = step();
+        *self.step.lock() = None;
+        result
+    }
+}
+
+impl PeriodicCheck for Heartbeat {
+    fn check(self: Arc<Self>) {
+        let has_worked = self.step.lock().as_mut().is_some_and(|(clock, time)| {
+            let earlier = std::mem::replace(time, clock.read());
+            earlier.is_some() && earlier < *time
+        });
+        if has_worked && let Err(error) = self.status.record_work() {
+            tracing::warn!(%error, "cannot update the follower's state");
+        }
+    }
+}

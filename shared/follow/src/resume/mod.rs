@@ -1,0 +1,6 @@
+//! Lets a new follower skip the pages that an earlier one has left equal in the file and the store.
+//! See docs/design/110-restarting-a-follower.md.
+
+pub mod baseline;
+pub mod resume_file;
+pub mod verifier;

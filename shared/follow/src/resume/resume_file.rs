@@ -1,0 +1,124 @@
+//! The file `RESUME`, which has a baseline and the structure of the branch's head.
+//!
+//! It is never synced, and is valid only until the machine restarts. docs/format.md has its layout.
+
+use std::io::ErrorKind::NotFound;
+use std::path::PathBuf;
+
+use maniac_base::{BranchId, PageNo, PageSource, Version, checksum, read_varint, write_varint};
+use maniac_connection::ConnectionError;
+use maniac_disk::{Open, read_whole};
+use maniac_store::{Snapshot, Store};
+
+use crate::error::{FollowError, Result};
+use crate::resume::baseline::{Baseline, CommonPages, FileStamp};
+use crate::structure::Structure;
+
+const NAME: &str = "RESUME";
+const FORMAT: u64 = 1;
+const HOUR_MS: i64 = 3_600_000;
+/// A baseline expires, because short-lived processes never finish a background comparison.
+const MAX_AGE_HOURS: u64 = 24;
+
+/// Reads and writes the file for the holder of the follower's lock.
+pub struct ResumeFile {
+    path: PathBuf,
+    /// The hour in which the loaded baseline was last saved by a follower that had read all pages.
+    verified_hour: u64,
+    /// The checksum of the file up to the structure, if this follower has read or written it.
+    known: Option<u64>,
+}
+
+impl ResumeFile {
+    pub fn new(store: &Store) -> ResumeFile {
+        ResumeFile { path: store.path().join(NAME), verified_hour: 0, known: None }
+    }
+
+    /// Returns `None`, and removes the file, unless it is intact, recent, and describes `head`.
+    pub fn load(&mut self, head: &Snapshot) -> Result<Option<(Baseline, Structure)>> {
+        let Ok(bytes) = read_whole(&**head.store().disk(), &self.path, u64::MAX) else { return Ok(None) };
+        let loaded = identity(head)?.and_then(|identity| self.decode(&bytes, &identity, head));
+        if loaded.is_none() {
+            self.remove(head.store())?;
+        }
+        Ok(loaded)
+    }
+
+    fn decode(&mut self, bytes: &[u8], identity: &[u8], head: &Snapshot) -> Option<(Baseline, Structure)> {
+        let (body, _) = bytes.split_last_chunk().filter(|(body, sum)| checksum(body).to_le_bytes() == **sum)?;
+        let mut rest = body.strip_prefix(identity)?;
+        let mut next = || take_varint(&mut rest);
+        self.verified_hour = next().filter(|then| hour(head.store()).wrapping_sub(*then) < MAX_AGE_HOURS)?;
+        let stamp = FileStamp([next()?, next()?, next()?, next()?, next()?]);
+        let mut next = || u32::try_from(next()?).ok();
+        let (last, backfilled) = (next()?, next()?);
+        let except = (0..next()?).map(|_| next()).collect::<Option<_>>()?;
+        self.known = Some(checksum(&body[..body.len() - rest.len()]));
+        let structure = Structure::decode(head.page_count(), || take_varint(&mut rest))?;
+        Some((Baseline { stamp, pages: CommonPages { last, except, backfilled } }, structure))
+    }
+
+    /// Writes the file, unless it is current or space is short. `is_verified` is false if the
+    /// follower still relies on the baseline that it has loaded.
+    pub fn save(
+        &mut self,
+        head: &Snapshot,
+        baseline: &Baseline,
+        structure: &Structure,
+        is_verified: bool,
+    ) -> Result<()> {
+        let Some(mut bytes) = identity(head)? else { return Ok(()) };
+        let (store, CommonPages { last, except, backfilled }) = (head.store(), &baseline.pages);
+        let verified_hour = if is_verified { hour(store) } else { self.verified_hour };
+        let pages = [*last, *backfilled, except.len() as u32].into_iter().chain(except.iter().copied());
+        for number in [verified_hour].into_iter().chain(baseline.stamp.0).chain(pages.map(u64::from)) {
+            write_varint(&mut bytes, number);
+        }
+        let known = Some(checksum(&bytes));
+        if known == self.known || store.space_guard().is_short()? {
+            return Ok(());
+        }
+        structure.encode(head.page_count(), |number| write_varint(&mut bytes, number));
+        bytes.extend(checksum(&bytes).to_le_bytes());
+        let written = store.disk().open(&self.path, Open::Replace).and_then(|file| file.write_all_at(&bytes, 0));
+        self.known = known.filter(|_| written.is_ok());
+        written.map_err(FollowError::io(&self.path, "write"))
+    }
+
+    /// Makes the next follower compare all pages.
+    pub fn remove(&mut self, store: &Store) -> Result<()> {
+        self.known = None;
+        match store.disk().remove(&self.path) {
+            Err(error) if error.kind() != NotFound => Err(FollowError::io(&self.path, "remove")(error)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the first bytes of a file for `head` in this boot, or `None` if either is unknown.
+fn identity(head: &Snapshot) -> Result<Option<Vec<u8>>> {
+    let (store, version) = (head.store(), head.version().0);
+    let boot = store.disk().boot();
+    if boot == [0; 2] || head.page_count() == 0 {
+        return Ok(None);
+    }
+    // Two copies of a store may have different versions with one number. The entry may be pruned.
+    let entry = store.entries(BranchId::MAIN, Version(version - 1))?.headers().next();
+    let time_ms = entry.and_then(|entry| entry.ok()).map_or(0, |entry| entry.time_ms as u64);
+    let first_page = checksum(&head.page(PageNo(1)).map_err(ConnectionError::from)?);
+    let mut bytes = Vec::new();
+    for number in [&[FORMAT][..], &boot, &store.id().halves(), &[version, time_ms, first_page]].concat() {
+        write_varint(&mut bytes, number);
+    }
+    Ok(Some(bytes))
+}
+
+fn hour(store: &Store) -> u64 {
+    (store.now_ms() / HOUR_MS) as u64
+}
+
+fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let (number, length) = read_varint(bytes)?;
+    *bytes = &bytes[length..];
+    Some(number)
+}

@@ -1,0 +1,79 @@
+//! Slowly compares the pages that a restart has skipped, while the follower records new commits.
+
+use std::time::{Duration, Instant};
+
+use maniac_base::{PageNo, PageSource, checksum};
+use maniac_connection::ConnectionError;
+
+use crate::files::database::{DatabaseFile, DatabaseHeader};
+use crate::poll::{Attempt, CHUNK_BYTES, Stop};
+use crate::recorder::Recorder;
+use crate::resume::baseline::CommonPages;
+
+/// Most commands have ended by then.
+const START_DELAY: Duration = Duration::from_secs(1);
+/// The pause after a chunk is this multiple of its duration, within the following limits.
+const PAUSE_FACTOR: u32 = 19;
+const MIN_PAUSE: Duration = Duration::from_millis(10);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// A page may differ because it was written after the poll. It must do so after this many polls,
+/// with the same content.
+const CONFIRMATIONS: u32 = 5;
+const DIFFERS: &str = "it has changed without a change of its time";
+
+pub struct Verifier {
+    next_page: u32,
+    /// The checksum with which the next page has differed, and how often in a row.
+    suspect: Option<(u64, u32)>,
+    next_step: Instant,
+}
+
+impl Verifier {
+    pub fn new() -> Verifier {
+        Verifier { next_page: 2, suspect: None, next_step: Instant::now() + START_DELAY }
+    }
+
+    pub fn is_due(&self) -> bool {
+        Instant::now() >= self.next_step
+    }
+
+    /// Returns the time until the next attempt. A step that is overdue waits for a writer.
+    pub fn delay(&self) -> Duration {
+        self.next_step.checked_duration_since(Instant::now()).unwrap_or(MAX_PAUSE)
+    }
+
+    /// Compares one chunk. Returns true after the last one, and a gap if a page differs.
+    pub fn step(
+        &mut self,
+        (database, format): (&DatabaseFile, &DatabaseHeader),
+        common: &CommonPages,
+        recorder: &Recorder,
+    ) -> Attempt<bool> {
+        let (start, head, mut chunk) = (Instant::now(), recorder.head(), vec![0; CHUNK_BYTES]);
+        let length = database.file.read(&mut chunk, format.offset(self.next_page))?;
+        for (no, page) in (self.next_page..=common.last).zip(chunk[..length].chunks_exact(format.page_size)) {
+            let (content, suspect) = (&page[..format.usable_size], self.suspect.take());
+            // A rollback does not restore the content of free pages.
+            let is_skipped =
+                common.except.contains(&no) || recorder.structure().is_some_and(|pages| pages.is_free(PageNo(no)));
+            if !is_skipped && !head.page(PageNo(no)).map_err(ConnectionError::from)?.starts_with(content) {
+                let sum = checksum(content);
+                let count = 1 + suspect.filter(|(earlier, _)| *earlier == sum).map_or(0, |(_, count)| count);
+                if count == CONFIRMATIONS {
+                    tracing::warn!(file = %database.file.path.display(), page = no, "the file differs from its store");
+                    return Err(Stop::Gap(DIFFERS));
+                }
+                self.suspect = Some((sum, count));
+                break;
+            }
+            self.next_page += 1;
+        }
+        self.next_step = Instant::now() + (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
+        let is_finished = self.next_page > common.last;
+        if is_finished {
+            head.release();
+            tracing::info!(file = %database.file.path.display(), "background comparison finished");
+        }
+        Ok(is_finished)
+    }
+}
