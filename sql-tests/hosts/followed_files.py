@@ -190,7 +190,8 @@ def a_comparison_beside_commits():
             finally:
                 pathlib.Path("stop").touch()
             assert writer.result().stderr == b""
-        for version in range(1, 21):
+        # A large first copy is version 2.
+        for version in range(2, 22):
             assert value(connect(f"{STORE}?vfs=maniac&at={version}"), "SELECT count(DISTINCT v) FROM t WHERE id IN (1, 12000)") == 1
         assert_equal_to_file()
         subprocess.run("rm -r app.db* stop", shell=True, check=True)

@@ -11,6 +11,7 @@ import concurrent.futures
 import contextlib
 import itertools
 import os
+import pathlib
 import random
 import signal
 import subprocess
@@ -63,7 +64,38 @@ class DisturbedFollower:
                 self.process.send_signal(signal.SIGCONT)
 
 
-def check(modes, prefix=()):
+class RestartedFollower(DisturbedFollower):
+    """Mostly stops in order, so that the next one can skip the comparison."""
+
+    def start(self):
+        with open("../follower.log", "a") as log:
+            self.process = subprocess.Popen(self.command, stderr=log, env=next(self.environments) | {"MANIAC_LOG": "info"})
+
+    def restart(self, how, pause):
+        self.process.send_signal(how)
+        self.process.wait()
+        pause()
+        self.start()
+
+    def disturb(self, dice, done):
+        while not done.wait(dice.random() * 0.25):
+            self.restart(dice.choice([signal.SIGTERM] * 5 + [signal.SIGKILL]), lambda: done.wait(dice.choice([0, 0, 0.1])))
+
+
+def check_restarts(modes, prefix=()):
+    os.environ["TWIN_RESTARTS"] = "1"
+    check(modes, prefix, RestartedFollower)
+    # On a slow machine, these may be the only restarts that succeed.
+    connect().executescript("SELECT count(*) FROM t").connection.close()
+    with open("../follower.log", "a") as log:
+        for _ in range(2):
+            subprocess.run([*prefix, MANIAC, "follow", "app.db", "--once"], check=True, stderr=log, env=os.environ | {"MANIAC_LOG": "info"})
+    log = pathlib.Path("../follower.log").read_text()
+    print(log.count("resuming"), "of", log.count("following started"), "starts have resumed")
+    assert "resuming" in log and "differs from its store" not in log and "checked in full" not in log
+
+
+def check(modes, prefix=(), follower_type=DisturbedFollower):
     for directory in "oracle", "alone", "followed":
         os.mkdir(directory)
     os.chdir("followed")
@@ -89,7 +121,7 @@ def check(modes, prefix=()):
 
     assert not twins(0)()
     subprocess.run([*prefix, MANIAC, "follow", "app.db", "--once"], check=True)
-    follower = DisturbedFollower(prefix)
+    follower = follower_type(prefix)
     with concurrent.futures.ThreadPoolExecutor() as pool:
         try:
             for number in range(1, RUNS):
@@ -113,7 +145,7 @@ def check(modes, prefix=()):
         position = states.index(state, position)
     counts = collections.Counter(kind for _, kind in log)
     print(len(set(states)), "states,", dict(counts))
-    assert counts["transaction"] > 0
+    assert counts["transaction"] > 0 or follower_type is RestartedFollower
 
 
 run_case(
@@ -122,5 +154,7 @@ run_case(
         "delete": lambda: check("delete"),
         "all_modes": lambda: check("wal,delete,truncate,persist,memory"),
         "without_events": lambda: check("wal,wal,delete,truncate", WITHOUT_INOTIFY),
+        "restarts": lambda: check_restarts("wal,wal,delete,truncate"),
+        "restarts_without_events": lambda: check_restarts("wal,wal,delete", WITHOUT_INOTIFY),
     }
 )

@@ -2,6 +2,7 @@
 
 Arguments: the library (sqlite3 or apsw), the seed, the journal modes, and "states" to print the
 digest of each committed state. It prints every result and error, and has no busy timeout.
+TWIN_RESTARTS makes the file large enough, and the pauses long enough, for a follower to resume.
 """
 
 import hashlib
@@ -13,7 +14,7 @@ import time
 
 
 def digest(db):
-    tables = [name for name, in db.execute("SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY 1").fetchall()]
+    tables = [name for name, in db.execute("SELECT name FROM sqlite_schema WHERE type = 'table' AND name != 'ballast' ORDER BY 1").fetchall()]
     rows = [(name, db.execute(f"SELECT * FROM {name} ORDER BY rowid").fetchall()) for name in tables]
     return hashlib.md5(repr(rows).encode()).hexdigest()
 
@@ -24,6 +25,8 @@ class Application:
         self.is_apsw, self.modes = library == "apsw", modes.split(",")
         self.mode = self.dice.choice(self.modes)
         self.pause = self.dice.choice([0, 0, 0.001, 0.004])
+        if "TWIN_RESTARTS" in os.environ and os.path.exists("app.db.maniac"):
+            self.pause = 0.04
         self.open()
 
     def run(self, *statements):
@@ -52,6 +55,8 @@ class Application:
             "CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, k, v)",
             "CREATE INDEX IF NOT EXISTS i ON t(k)",
         )
+        if "TWIN_RESTARTS" in os.environ:
+            self.run("CREATE TABLE IF NOT EXISTS ballast AS SELECT zeroblob(1100000)")
         if self.is_apsw and self.dice.random() < 0.2:
             ctypes = __import__("ctypes")
             enabled = ctypes.c_int(1)

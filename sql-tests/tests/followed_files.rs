@@ -1,5 +1,5 @@
 //! A plain SQLite file is followed while applications write to it. The cases are in
-//! `hosts/followed_*.py`.
+//! `hosts/followed_*.py` and `hosts/follower_costs.py`.
 
 use maniac_sql_tests::python::run_cases;
 
@@ -151,4 +151,61 @@ fn pocketbase_is_mirrored() {
 #[test]
 fn other_mounts_and_missing_events_lose_nothing_in_a_namespace() {
     run_cases("followed_files.py", &["another_mount_point", "a_reset_index_without_events"]);
+}
+
+#[test]
+fn random_twins_restart_their_follower() {
+    run_cases("followed_twins.py", &["restarts"]);
+}
+
+#[test]
+fn random_twins_restart_without_file_events_in_a_namespace() {
+    run_cases("followed_twins.py", &["restarts_without_events"]);
+}
+
+#[test]
+fn a_restart_reads_what_may_have_changed() {
+    run_cases(
+        "follower_costs.py",
+        &[
+            "an_unchanged_file_is_not_read",
+            "only_the_wal_is_read",
+            "a_lost_wal_takes_its_commits_back",
+            "another_head_is_compared",
+            "corruption_is_found_after_a_restart",
+        ],
+    );
+}
+
+#[test]
+fn a_reboot_is_compared_in_a_namespace() {
+    run_cases("follower_costs.py", &["a_reboot_is_compared"]);
+}
+
+#[test]
+fn a_restart_is_verified_in_the_background() {
+    run_cases(
+        "follower_costs.py",
+        &["a_write_through_a_mapping_is_found", "the_background_comparison_survives_commits"],
+    );
+}
+
+#[test]
+fn a_long_step_is_no_hang() {
+    run_cases("follower_costs.py", &["waiting_for_a_checkpoint_is_no_hang"]);
+}
+
+#[test]
+fn a_stuck_step_is_reported() {
+    run_cases("follower_costs.py", &["a_stuck_thread_is_reported"]);
+}
+
+#[test]
+fn an_interrupted_first_copy_leaves_no_waste() {
+    run_cases("follower_costs.py", &["an_interrupted_first_copy"]);
+}
+
+#[test]
+fn the_history_is_compressed() {
+    run_cases("follower_costs.py", &["history_of_many_indexes", "commands_compress_the_history"]);
 }

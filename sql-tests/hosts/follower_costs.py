@@ -1,0 +1,252 @@
+"""What a follower reads after a restart, how it shows long work, and what its history costs."""
+
+import concurrent.futures
+import contextlib
+import fcntl
+import itertools
+import mmap
+import os
+import pathlib
+import random
+import shutil
+import subprocess
+import sys
+import time
+
+from following import (
+    MANIAC,
+    ROOT,
+    STORE,
+    Service,
+    assert_equal_to_file,
+    catch_up,
+    connect,
+    create,
+    duckdb,
+    kinds,
+    maniac,
+    run_case,
+    store,
+    value,
+)
+from polling import eventually
+
+RESUME = pathlib.Path(STORE, "RESUME")
+CHECKPOINT_LOCK, PACK_NUMBER_LOCKS = (1, 4), (1000, 1 << 43)
+
+
+def fill(db, megabytes):
+    db.execute("INSERT INTO t(v) SELECT randomblob(3000) FROM json_each(?)", [str([0] * 256 * megabytes)])
+    return db
+
+
+def resumes(prefix=()):
+    """Follows the file once, and returns true if that has skipped the comparison."""
+    command = [*prefix, MANIAC, "follow", "app.db", "--once"]
+    log = subprocess.run(command, env=os.environ | {"MANIAC_LOG": "info"}, check=True, capture_output=True, text=True).stderr
+    assert "warn" not in log.lower(), log
+    return "resuming" in log
+
+
+def an_unchanged_file_is_not_read():
+    def bytes_read():
+        return int(pathlib.Path("/proc/self/io").read_text().split()[1])
+
+    for journal_mode in "wal", "delete", "persist":
+        fill(create(journal_mode=journal_mode), 20).close()
+        assert not resumes()
+        before = bytes_read()
+        maniac("sql", "app.db", "SELECT 1")
+        assert bytes_read() - before < 10 << 20
+        assert resumes() and RESUME.stat().st_size < 5 * 20 * 256
+        connect().execute("UPDATE t SET v = 1 WHERE id = 700").connection.close()
+        assert not resumes() and resumes()
+        with Service():
+            connect().execute("UPDATE t SET v = 1 WHERE id = 900").connection.close()
+        assert resumes()
+        assert_equal_to_file()
+        subprocess.run("rm -r app.db*", shell=True, check=True)
+
+
+def only_the_wal_is_read():
+    fill(create(), 2).close()
+    db = connect()
+    assert not resumes()
+    for sql in "UPDATE t SET v = 1 WHERE id = 7", "CREATE TABLE u AS SELECT zeroblob(99999)", "DELETE FROM t WHERE id > 400", "VACUUM":
+        db.execute(sql)
+        assert resumes()
+        assert_equal_to_file()
+    for mode in "PASSIVE", "TRUNCATE":
+        db.executescript(f"UPDATE t SET v = random() WHERE id = 100; PRAGMA wal_checkpoint({mode}); UPDATE t SET v = random() WHERE id = 300")
+        assert not resumes() and resumes()
+        assert_equal_to_file()
+
+
+def a_lost_wal_takes_its_commits_back():
+    fill(create("auto_vacuum = 1"), 2).close()
+    for sql in "UPDATE t SET v = 1 WHERE id % 3", "DELETE FROM t WHERE id > 9", "INSERT INTO t(v) VALUES (zeroblob(99999))":
+        subprocess.run([sys.executable, "-c", f"import os, sqlite3; db = sqlite3.connect('app.db'); db.executescript('{sql}'); os._exit(0)"], check=True)
+        resumes()
+        os.remove("app.db-wal")
+        assert resumes()
+        assert_equal_to_file()
+
+
+def another_head_is_compared():
+    """The store loses its last commit, or has another one with the same number."""
+    fill(create(), 2).close()
+    db = connect()
+    resumes()
+    shutil.copytree(STORE, "older")
+    for row in 100, 200:
+        shutil.rmtree(STORE) if row == 100 else os.rename(STORE, "diverged")
+        shutil.copytree("older", STORE)
+        db.executescript(f"UPDATE t SET v = randomblob(3000) WHERE id = {row}; PRAGMA wal_checkpoint(TRUNCATE)")
+        resumes()
+    proof = RESUME.read_bytes()
+    for other in "older", "diverged":
+        shutil.rmtree(STORE)
+        os.rename(other, STORE)
+        RESUME.write_bytes(proof)
+        assert not resumes()
+        assert_equal_to_file()
+    for edit in lambda data: data[:-1], lambda data: b"", lambda data: data[:200] + b"\xff" + data[201:]:
+        assert resumes()
+        RESUME.write_bytes(edit(RESUME.read_bytes()))
+        assert not resumes()
+
+
+def a_reboot_is_compared():
+    fill(create(), 2).close()
+    pathlib.Path("boot_id").write_text("1" * 32)
+    rebooted = ["unshare", "-rm", "sh", "-c", 'mount --bind boot_id /proc/sys/kernel/random/boot_id && exec "$@"', "-"]
+    assert [resumes(), resumes(), resumes(rebooted), resumes(rebooted)] == [False, True, False, True]
+
+
+def a_write_through_a_mapping_is_found():
+    """Only the first write to a mapped page changes the file's time."""
+    for journal_mode in "wal", "delete":
+        fill(create(journal_mode=journal_mode), 3).execute("INSERT INTO t VALUES (9999, 'needle 0')").connection.close()
+        with open("app.db", "r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
+            digit = pages.find(b"needle 0") + 7
+            pages[digit] = ord("1")
+            resumes()
+            pages[digit] = ord("2")
+        with Service(), contextlib.closing(store()) as db:
+            eventually(lambda: value(db, "SELECT v FROM t WHERE id = 9999") == "needle 2")
+        subprocess.run("rm -r app.db*", shell=True, check=True)
+
+
+def the_background_comparison_survives_commits():
+    for journal_mode in "wal", "delete":
+        fill(create(journal_mode=journal_mode), 5).close()
+        resumes()
+        db, log = connect(), pathlib.Path("log")
+        value(db, "SELECT count(*) FROM t")
+        with log.open("w") as file, subprocess.Popen([MANIAC, "follow", "app.db"], stderr=file, env=os.environ | {"MANIAC_LOG": "info"}) as process:
+            try:
+                eventually(lambda: "at version" in log.read_text())
+                while "background comparison finished" not in log.read_text():
+                    db.executescript("BEGIN; UPDATE t SET v = randomblob(3000) WHERE random() % 200 = 0")
+                    catch_up()
+                    db.execute("COMMIT")
+                    assert "resuming" in log.read_text() and "resync" not in kinds()
+                assert_equal_to_file()
+            finally:
+                process.kill()
+        db.close()
+        subprocess.run("rm -r app.db*", shell=True, check=True)
+
+
+def corruption_is_found_after_a_restart():
+    fill(create(), 2).execute("CREATE TABLE other(v)").connection.close()
+    resumes()
+    db = connect()
+    db.executescript("PRAGMA writable_schema = ON; UPDATE sqlite_schema SET rootpage = 10 WHERE name = 'other'")
+    for _ in range(2):
+        assert "last-sound-1" in maniac("follow", "app.db", "--once", code=3)
+
+
+@contextlib.contextmanager
+def locked(length, start):
+    """Locks bytes of the store in another process, because any close here would release them."""
+    program = f"import fcntl; file = open('{STORE}/LOCK', 'r+'); fcntl.lockf(file, {fcntl.LOCK_EX}, {length}, {start}); print(flush=True); open(0).read()"
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        yield
+
+
+def waiting_for_a_checkpoint_is_no_hang():
+    """The wait is longer than the caller's timeout, and than that of the heartbeat."""
+    db = create()
+    with Service(), concurrent.futures.ThreadPoolExecutor() as pool:
+        run = duckdb("CALL maniac_attach('app.db', tables := ['t'])")
+        with locked(*CHECKPOINT_LOCK):
+            db.execute("CREATE TABLE large AS SELECT zeroblob(20000000)")
+            waiter = pool.submit(run, "CALL maniac_wait('app', timeout := '15 seconds')")
+            time.sleep(18)
+            assert not waiter.done() and value(store(), "SELECT state FROM maniac_follower") == "following"
+        assert_equal_to_file()
+
+
+def a_stuck_thread_is_reported():
+    db = create()
+    with Service(), contextlib.closing(store()) as reader:
+        with locked(*PACK_NUMBER_LOCKS):
+            fill(db, 20)
+            eventually(lambda: value(reader, "SELECT state FROM maniac_follower") == "unresponsive")
+        assert_equal_to_file()
+
+
+def an_interrupted_first_copy():
+    """The process is killed, or fails, at the renames that make the first copy visible."""
+    fill(create(), 18).close()
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", "renames.so", ROOT / "sql-tests/hosts/renames.c"], check=True)
+    for fault, step in ("KILL_AT_RENAME", 1), ("FAIL_FROM_RENAME", 3):
+        for number in itertools.count(4, step):
+            environment = os.environ | {"LD_PRELOAD": "./renames.so", fault: str(number)}
+            code = subprocess.run([MANIAC, "follow", "app.db", "--once"], env=environment, capture_output=True).returncode
+            assert code <= 0 or not os.path.exists(f"{STORE}/SOURCE"), f"failure {number} has left a store"
+            maniac("follow", "app.db", "--once")
+            assert_equal_to_file()
+            assert "resync" not in kinds() and not list(pathlib.Path(STORE).glob("chunks/*.bulk"))
+            maniac("gc", STORE)
+            assert size("chunks") < os.path.getsize("app.db"), (fault, number)
+            shutil.rmtree(STORE)
+            if code == 0:
+                assert number > 7
+                break
+
+
+def size(directory):
+    return sum(path.stat().st_blocks * 512 for path in pathlib.Path(STORE, directory).iterdir())
+
+
+def history_of_many_indexes():
+    """The manual's rule is 100 to 200 bytes for each row or index entry that a commit writes."""
+    db, dice = create(), random.Random(1)
+    db.execute("CREATE TABLE r(a, b, c, d, e)")
+    db.executescript("".join(f"CREATE INDEX {column} ON r({column});" for column in "abcde"))
+
+    def record(commits):
+        for _ in range(commits):
+            db.execute("INSERT INTO r VALUES " + ",".join(str(tuple(dice.sample(range(10**6), 5))) for _ in range(10)))
+
+    record(1000)
+    with Service():
+        for _ in range(10):
+            record(30)
+            catch_up()
+    maniac("gc", STORE)
+    assert size("log") / 300 < 60 * 200, size("log")
+
+
+def commands_compress_the_history():
+    db = create()
+    for letter in "abcdefg":
+        db.execute("REPLACE INTO t VALUES (1, ?)", [letter * 9_000_000])
+        maniac("follow", "app.db", "--once")
+    assert size("log") < 30_000_000
+
+
+run_case(globals())
