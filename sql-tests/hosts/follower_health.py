@@ -99,9 +99,9 @@ def read_log_until(process, text):
     assert any(text in line for line in process.stderr), f"no line with {text}"
 
 
-@on_disk(340)
+@on_disk(200)
 def a_first_copy_that_does_not_fit():
-    """The log and the checkpoint would fit. The spill file does not."""
+    """The copy would not fit if it were incompressible."""
     create(journal_mode="delete").execute("INSERT INTO t VALUES (1, zeroblob(?))", [100 * MB])
     set_bucket_reachable(True)
     with free_space_stays_above(free() - MB):
@@ -112,7 +112,7 @@ def a_first_copy_that_does_not_fit():
         assert "paused" in maniac("status", "app.db", code=3)
         subprocess.run(["mount", "-o", "remount,size=400m", "."], check=True)
         read_log_until(process, "recovered")
-        assert query("SELECT maniac_wait_remote(NULL, '2 minutes')") == 1
+        assert query("SELECT maniac_wait_remote(NULL, '2 minutes')") == 2
         assert_equal_to_file()
     finally:
         process.kill()

@@ -118,6 +118,11 @@ impl Store {
         });
         commits.iter().for_each(|commit| commit.lock.finish_commit());
         let Appended { first, pending } = outcome?;
+        if let Some(bulk) = bulk {
+            // The append could not start a checkpoint while this one held the lock.
+            drop(bulk);
+            Checkpointer::new(self).schedule_if_due();
+        }
         let versions = versions(first);
         commits.iter().for_each(|commit| commit.lock.set_unconfirmed(pending));
         // A pending commit is not in the index yet.

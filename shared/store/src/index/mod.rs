@@ -176,10 +176,11 @@ impl Index {
         self.fast_forwards
     }
 
-    /// Returns true if the checkpoint has a bulk tree, and an entry follows. The next checkpoint then
-    /// releases either that tree or the one that it has replaced.
-    pub fn has_bulk_commit(&self) -> bool {
-        self.bulk_root.is_some() && !self.entries.is_empty()
+    /// Returns true if a bulk transaction may have replaced pages, which the next checkpoint releases.
+    pub fn has_replaced_tree(&self) -> bool {
+        let is_replaced =
+            |branch: &BranchState| branch.fast_forward_count() > 0 && branch.root().is_some_and(|root| root.pages > 0);
+        self.bulk_root.is_some() && self.branches.iter().any(is_replaced)
     }
 
     /// Returns true if the entries span a retention step, which is at least `min_ms`.
