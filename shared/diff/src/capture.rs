@@ -8,15 +8,17 @@ use maniac_sqlite_format::{Changed, Database, SchemaChanges, SchemaRow, Table};
 use rustc_hash::FxHashSet;
 
 use crate::DiffError;
-use crate::extent::{Extent, Side, extent};
+use crate::extent::Side;
 use crate::leaves;
 use crate::overflow::{Chains, OverflowMap, explain_by_freelist, owner_by_ptrmap};
 use crate::page_map::MapDelta;
 use crate::references::RowReferences;
 use crate::row_diff::{RowDiffer, TableShape};
+use crate::row_list::RowList;
 use crate::schema_match::{TableMatch, match_changes};
 use crate::segments::Cells;
 use crate::snapshots::{TableFilter, diff_all};
+use crate::table_pages::{TablePages, TableVisitor};
 use crate::touched::Touched;
 use crate::tracked_schema::{SchemaStep, TrackedSchema, TrackedTable};
 use crate::tracker::{Captured, Step, Tracker, TrackerUpdate, Update, map_chains};
@@ -90,7 +92,29 @@ impl Tracker {
         dirty: &[PageNo],
         filter: TableFilter<'_>,
     ) -> Result<Captured, DiffError> {
-        self.capture_for(old, new, dirty, Some(filter), None, None)
+        self.capture_for(old, new, dirty, Some(&mut |pages| Ok(filter(pages.table, pages.extent()?))), None, None)
+    }
+
+    /// Compares like [`Tracker::capture`], but keeps only the positions of the changed rows. Returns
+    /// the changeset of `sqlite_schema`, and the rows of the tables that `filter` does not reject.
+    ///
+    /// # Errors
+    /// See [`Tracker::capture`].
+    pub fn list_rows(
+        &self,
+        old: &dyn PageSource,
+        new: &dyn PageSource,
+        dirty: &[PageNo],
+        mut filter: Option<TableFilter<'_>>,
+    ) -> Result<(Vec<u8>, RowList), DiffError> {
+        let mut rows = RowList::default();
+        let visitor: TableVisitor<'_> = &mut |pages| {
+            if filter.as_mut().map_or(Ok(true), |filter| pages.extent().map(|extent| filter(pages.table, extent)))? {
+                rows.add(pages)?;
+            }
+            Ok(false)
+        };
+        Ok((self.capture_for(old, new, dirty, Some(visitor), None, None)?.schema, rows))
     }
 
     /// Captures like [`Tracker::capture`], but takes the new schema from an existing tracker.
@@ -109,7 +133,7 @@ impl Tracker {
         old: &dyn PageSource,
         new: &dyn PageSource,
         dirty: &[PageNo],
-        filter: Option<TableFilter<'_>>,
+        filter: Option<TableVisitor<'_>>,
         newer: Option<&Tracker>,
         mut references: Option<&mut RowReferences>,
     ) -> Result<Captured, DiffError> {
@@ -185,7 +209,7 @@ fn same_schema_page(old: &Database<'_>, new: &Database<'_>) -> Result<bool, Diff
 impl Capture<'_, '_> {
     fn run(
         mut self,
-        mut filter: Option<TableFilter<'_>>,
+        mut filter: Option<TableVisitor<'_>>,
         references: Option<&mut RowReferences>,
     ) -> Result<Captured, DiffError> {
         let mut unknown = self.unknown_pages();
@@ -217,13 +241,11 @@ impl Capture<'_, '_> {
         let (mut changeset, mut references) = (Vec::new(), references.filter(|_| schema.is_empty()));
         for tree in &trees {
             let Some((table, shape)) = &tree.rows else { continue };
-            if let Some(filter) = &mut filter
-                && !filter(table, self.extent(tree, table)?)
-            {
-                continue;
+            let (old, new) = (Side { db: Some(self.old), root: tree.old }, Side { db: Some(self.new), root: tree.new });
+            let pages = TablePages { table, shape, old, new, diff: &tree.diff, chains: &self.chains };
+            if filter.as_mut().map_or(Ok(true), |filter| filter(&pages))? {
+                pages.differ().with_references(references.as_deref_mut()).run(&tree.diff, &mut changeset)?;
             }
-            let differ = RowDiffer::new(shape, Some(self.old), Some(self.new), &self.chains);
-            differ.with_references(references.as_deref_mut()).run(&tree.diff, &mut changeset)?;
         }
         let mut delta = schema_delta;
         for tree in trees {
@@ -240,11 +262,6 @@ impl Capture<'_, '_> {
             schema_chains,
         };
         Ok(Captured { changeset, schema, update: TrackerUpdate(Update::Step(Box::new(step))) })
-    }
-
-    fn extent(&self, tree: &Tree, table: &Table) -> Result<Extent, DiffError> {
-        let (old, new) = (Side { db: Some(self.old), root: tree.old }, Side { db: Some(self.new), root: tree.new });
-        extent(old, new, &tree.diff, !table.without_rowid)
     }
 
     /// Returns the dirty pages that belonged to no b-tree and may have been overflow pages.

@@ -88,7 +88,7 @@ fn take_sample(
     for n in 0..count {
         let segment = segments[n * segments.len() / count];
         let page = db.tree_page(segment.page, segment.page, 0)?;
-        let cells = match segment.cell {
+        let cells = match segment.cell.map(usize::from) {
             Some(cell) => cell..(cell + 1).min(page.cell_count()),
             None => 0..page.cell_count(),
         };

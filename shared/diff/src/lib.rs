@@ -15,6 +15,7 @@
 #![warn(missing_docs)]
 
 mod capture;
+mod cell_list;
 mod encode;
 mod error;
 mod extent;
@@ -26,9 +27,11 @@ mod readable;
 mod references;
 mod resolve;
 mod row_diff;
+mod row_list;
 mod schema_match;
 mod segments;
 mod snapshots;
+mod table_pages;
 mod touched;
 mod tracked_schema;
 mod tracker;
@@ -40,7 +43,8 @@ pub use error::DiffError;
 pub use extent::Extent;
 pub use readable::{Readable, Trees, UnreadableTable};
 pub use references::{RowReferences, referenced_tables};
-pub use resolve::resolve_references;
+pub use resolve::{count_references, resolve_filtered, resolve_references};
+pub use row_list::RowList;
 pub use schema_match::{TableMatch, match_changed, match_tables};
 pub use snapshots::{TableDiff, TableFilter, diff, table_changes, whole_table, whole_tables};
 pub use tracker::{Captured, Tracker, TrackerUpdate};

@@ -1,12 +1,16 @@
-//! Builds a changeset from row references.
+//! Builds a changeset from row references, or counts its rows.
 
-use maniac_base::{PageNo, PageSource};
-use maniac_sqlite_format::{Cell, Database, FormatError, Schema, Selection, TreePage};
+use maniac_base::{PageNo, PageSource, read_varint};
+use maniac_sqlite_format::{Cell, Database, FormatError, Schema, Selection, Table};
 
 use crate::DiffError;
+use crate::cell_list::CellReader;
+use crate::extent::Extent;
 use crate::overflow::Chains;
 use crate::references::{Position, decode};
-use crate::row_diff::RowDiffer;
+use crate::row_diff::{RowDiffer, TableShape};
+use crate::row_list::count_changes;
+use crate::snapshots::TableFilter;
 use crate::tracked_schema::tracked;
 
 /// Returns the changeset of a transaction, given its [`RowReferences`](crate::RowReferences) and
@@ -16,39 +20,165 @@ use crate::tracked_schema::tracked;
 /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt, or if the
 /// references do not match it.
 pub fn resolve_references(old: &dyn PageSource, new: &dyn PageSource, references: &[u8]) -> Result<Vec<u8>, DiffError> {
-    let open = |source| Database::open(source)?.ok_or(FormatError::malformed(PageNo(1), 0, "the database is empty"));
-    let (old, new) = (open(old).map_err(DiffError::Old)?, open(new).map_err(DiffError::New)?);
-    let tables = decode(references)?;
-    let schema = Schema::read_part(&new, &[], tables.iter().map(|table| table.name)).map_err(DiffError::New)?;
-    let (chains, mut changeset) = (Chains::default(), Vec::new());
-    let (mut before, mut after) = (CellReader { db: &old, page: None }, CellReader { db: &new, page: None });
-    for table in tables {
-        let missing = || FormatError::Schema { table: table.name.to_owned(), reason: "it does not exist".into() };
-        let found = schema.table(table.name).ok_or_else(missing);
-        let (_, shape) = found.and_then(|found| tracked(found, &new, Selection::Changeset)).map_err(DiffError::New)?;
-        let mut differ = RowDiffer::new(&shape, Some(&old), Some(&new), &chains);
-        for [from, to] in table.rows {
-            let (from, to) = (before.cell(from).map_err(DiffError::Old)?, after.cell(to).map_err(DiffError::New)?);
-            differ.record(from.as_ref(), to.as_ref())?;
+    resolve_filtered(old, new, references, &mut |_, _| true)
+}
+
+/// Resolves like [`resolve_references`], but reads no values of the tables that `filter` rejects.
+///
+/// # Errors
+/// See [`resolve_references`].
+pub fn resolve_filtered(
+    old: &dyn PageSource,
+    new: &dyn PageSource,
+    references: &[u8],
+    filter: TableFilter<'_>,
+) -> Result<Vec<u8>, DiffError> {
+    let mut changeset = Vec::new();
+    each_table(old, new, references, |rows| {
+        if filter(rows.table, rows.extent()?) {
+            let mut differ = rows.differ();
+            rows.each(|old, new| differ.record(old, new))?;
+            differ.finish(&mut changeset);
         }
-        differ.finish(&mut changeset);
-    }
+        Ok(())
+    })?;
     Ok(changeset)
 }
 
-/// Reads cells by position, and caches the last page.
-struct CellReader<'a, 's> {
-    db: &'a Database<'s>,
-    page: Option<TreePage<'s>>,
+/// Returns the tables of [`resolve_references`], each with the number of its changes. Values are
+/// read only as far as needed to decide whether a row has changed.
+///
+/// # Errors
+/// See [`resolve_references`].
+pub fn count_references(
+    old: &dyn PageSource,
+    new: &dyn PageSource,
+    references: &[u8],
+) -> Result<Vec<(String, u64)>, DiffError> {
+    let mut counts = Vec::new();
+    each_table(old, new, references, |rows| {
+        let count = rows.count()?;
+        counts.extend((count > 0).then(|| (rows.table.name.clone(), count)));
+        Ok(())
+    })?;
+    Ok(counts)
 }
 
-impl CellReader<'_, '_> {
-    fn cell(&mut self, position: Option<Position>) -> Result<Option<Cell<'_>>, FormatError> {
-        let Some((no, offset)) = position else { return Ok(None) };
-        let page = match self.page.take().filter(|page| page.no() == no) {
-            Some(page) => page,
-            None => self.db.tree_page(no, no, 0)?,
-        };
-        self.page.insert(page).cell_at(offset).map(Some)
+fn each_table(
+    old: &dyn PageSource,
+    new: &dyn PageSource,
+    references: &[u8],
+    mut visit: impl FnMut(ReferencedRows<'_, '_>) -> Result<(), DiffError>,
+) -> Result<(), DiffError> {
+    let open = |source| Database::open(source)?.ok_or(FormatError::malformed(PageNo(1), 0, "the database is empty"));
+    let (old, new) = (&open(old).map_err(DiffError::Old)?, &open(new).map_err(DiffError::New)?);
+    let tables = decode(references)?;
+    let schema = Schema::read_part(new, &[], tables.iter().map(|table| table.name)).map_err(DiffError::New)?;
+    for table in tables {
+        let missing = || FormatError::Schema { table: table.name.to_owned(), reason: "it does not exist".into() };
+        let (found, positions) = (schema.table(table.name).ok_or_else(missing), table.rows);
+        let (table, shape) =
+            &found.and_then(|found| tracked(found, new, Selection::Changeset)).map_err(DiffError::New)?;
+        visit(ReferencedRows { table, shape, old, new, positions, chains: Chains::default() })?;
+    }
+    Ok(())
+}
+
+/// The referenced rows of one table.
+struct ReferencedRows<'a, 's> {
+    table: &'a Table,
+    shape: &'a TableShape,
+    old: &'a Database<'s>,
+    new: &'a Database<'s>,
+    positions: Vec<[Option<Position>; 2]>,
+    chains: Chains,
+}
+
+impl<'s> ReferencedRows<'_, 's> {
+    fn differ(&self) -> RowDiffer<'_, 's> {
+        RowDiffer::new(self.shape, Some(self.old), Some(self.new), &self.chains)
+    }
+
+    fn each(
+        &self,
+        mut visit: impl FnMut(Option<&Cell<'_>>, Option<&Cell<'_>>) -> Result<(), DiffError>,
+    ) -> Result<(), DiffError> {
+        let (mut before, mut after) = (CellReader::new(Some(self.old)), CellReader::new(Some(self.new)));
+        for &[from, to] in &self.positions {
+            let (from, to) =
+                (before.cell_at(from).map_err(DiffError::Old)?, after.cell_at(to).map_err(DiffError::New)?);
+            visit(from.as_ref(), to.as_ref())?;
+        }
+        Ok(())
+    }
+
+    fn extent(&self) -> Result<Extent, DiffError> {
+        let mut bytes = 0;
+        self.each(|old, new| {
+            bytes += old.iter().chain(&new).map(|cell| cell.len as u64).sum::<u64>();
+            Ok(())
+        })?;
+        Ok(Extent { rows: self.positions.len() as u64, bytes })
+    }
+
+    fn count(&self) -> Result<u64, DiffError> {
+        let has_side = |side: usize| self.positions.iter().any(|row| row[side].is_some());
+        let may_move = !self.shape.by_rowid && has_side(0) && has_side(1);
+        let (mut differ, mut count, mut others) = (self.differ(), 0, Vec::new());
+        self.each(|old, new| {
+            match old.zip(new) {
+                None if !may_move => count += 1,
+                Some((old, new)) if self.only_blob_may_differ(old, new) => {
+                    count += u64::from(self.overflow_differs(old, new)?);
+                }
+                _ => differ.record(old, new)?,
+            }
+            Ok(())
+        })?;
+        differ.finish(&mut others);
+        Ok(count + count_changes(&others))
+    }
+
+    /// Returns true if two cells are equal, and their overflow pages hold only a blob outside the key.
+    fn only_blob_may_differ(&self, old: &Cell<'_>, new: &Cell<'_>) -> bool {
+        (old.len, old.local) == (new.len, new.local)
+            && trailing_blob(new.local).is_some_and(|(field, len)| {
+                len >= (new.len - new.local.len()) as u64 && self.shape.is_plain_field(field)
+            })
+    }
+
+    /// Compares the overflow pages of two equally long payloads, up to their first difference.
+    fn overflow_differs(&self, old: &Cell<'_>, new: &Cell<'_>) -> Result<bool, DiffError> {
+        let (Some(mut from), Some(mut to)) = (old.overflow, new.overflow) else { return Ok(false) };
+        let (len, capacity) = (new.len - new.local.len(), self.new.header().usable - 4);
+        if len / capacity > self.new.page_count() as usize {
+            let error = FormatError::malformed(new.page, new.offset, "a payload is larger than the database");
+            return Err(DiffError::New(error));
+        }
+        for done in (0..len).step_by(capacity) {
+            let before = self.old.page(from, old.page, old.offset).map_err(DiffError::Old)?;
+            let after = self.new.page(to, new.page, new.offset).map_err(DiffError::New)?;
+            let end = 4 + capacity.min(len - done);
+            if before.get(4..end) != after.get(4..end) {
+                return Ok(true);
+            }
+            [from, to] = [before, after].map(|page| PageNo(u32::from_be_bytes([page[0], page[1], page[2], page[3]])));
+        }
+        Ok(false)
+    }
+}
+
+/// Returns the index and the length of a record's last field, if that is a blob and `start` has the
+/// record's whole header.
+fn trailing_blob(start: &[u8]) -> Option<(usize, u64)> {
+    let (header_len, length) = read_varint(start)?;
+    let (mut types, mut field) = (start.get(length..usize::try_from(header_len).ok()?)?, 0);
+    loop {
+        let (serial, length) = read_varint(types)?;
+        types = &types[length..];
+        if types.is_empty() {
+            return (serial >= 12 && serial.is_multiple_of(2)).then(|| (field, (serial - 12) / 2));
+        }
+        field += 1;
     }
 }

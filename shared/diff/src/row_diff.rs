@@ -8,11 +8,12 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use maniac_base::Value;
-use maniac_changeset::{NULL_KEY_PREFIX, Op, Record, push_value};
+use maniac_changeset::{NULL_KEY_PREFIX, Op, Record, TableHeader, push_value};
 use maniac_sqlite_format::{Cell, Database, FieldSource, FormatError, KeyForm, KeyOrder, RecordFields, RowLayout};
 use maniac_sqlite_format::{Selection, Table, TreePage, full_payload};
 
 use crate::DiffError;
+use crate::cell_list::CellId;
 use crate::encode::RowEncoder;
 use crate::output::Output;
 use crate::overflow::Chains;
@@ -31,7 +32,7 @@ pub(crate) struct TableShape {
     old: RowLayout,
     new: RowLayout,
     /// Changes are keyed by rowid, either as an extra column or as the INTEGER PRIMARY KEY.
-    by_rowid: bool,
+    pub by_rowid: bool,
     rowid_first: bool,
     /// The changeset's key columns if the key can contain NULL, otherwise empty.
     nullable_key: Vec<usize>,
@@ -106,8 +107,28 @@ impl TableShape {
         }
     }
 
+    pub fn header(&self) -> TableHeader<'_> {
+        TableHeader { name: &self.name, key: &self.key }
+    }
+
+    /// Returns true if a field of the new records is a column of the changeset, outside its key.
+    pub fn is_plain_field(&self, field: usize) -> bool {
+        let is_it = |source: &FieldSource| matches!(source, FieldSource::Field { index, .. } if *index == field);
+        let column = self.new.sources.iter().position(is_it);
+        column.is_some_and(|column| self.key[column + usize::from(self.rowid_first)] == 0)
+    }
+
+    /// Returns the key fields of an encoded changeset record.
+    pub fn key_of<'r>(&self, record: &'r [u8]) -> impl Iterator<Item = &'r [u8]> {
+        let fields = Record::parse(record, self.key.len()).into_iter().flat_map(|record| record.fields());
+        fields.zip(&self.key).filter(|(_, position)| **position != 0).map(|(field, _)| field.bytes())
+    }
+
     /// Returns true if the key of an encoded changeset record contains NULL.
-    fn has_null_key(&self, record: &[u8]) -> bool {
+    pub fn has_null_key(&self, record: &[u8]) -> bool {
+        if self.nullable_key.is_empty() {
+            return false;
+        }
         let Ok(record) = Record::parse(record, self.key.len()) else { return false };
         record.fields().enumerate().any(|(column, field)| field.is_null() && self.nullable_key.contains(&column))
     }
@@ -177,18 +198,32 @@ impl<'a, 's> RowDiffer<'a, 's> {
 
     /// Compares the rows of a tree's segments and appends what changed to a changeset.
     pub fn run(mut self, diff: &TreeDiff, changeset: &mut Vec<u8>) -> Result<(), DiffError> {
+        self.walk(diff, |differ, old, new, _| differ.record(old, new))?;
+        self.finish(changeset);
+        Ok(())
+    }
+
+    /// Visits each deleted row, inserted row, and pair of rows that may differ, in b-tree order.
+    pub fn walk(
+        &mut self,
+        diff: &TreeDiff,
+        mut visit: impl FnMut(&mut Self, Option<&Cell<'_>>, Option<&Cell<'_>>, [CellId; 2]) -> Result<(), DiffError>,
+    ) -> Result<(), DiffError> {
         let mut old = Cells::new(self.old_db, &diff.old).map_err(DiffError::Old)?;
         let mut new = Cells::new(self.new_db, &diff.new).map_err(DiffError::New)?;
         if self.shape.raw_comparable && self.chains.untouched {
             old.skip_same(&mut new).map_err(DiffError::New)?;
         }
         loop {
-            let step = self.compare(
-                old.current().map_err(DiffError::Old)?.as_ref(),
-                new.current().map_err(DiffError::New)?.as_ref(),
-            )?;
+            let (before, after) = (old.current().map_err(DiffError::Old)?, new.current().map_err(DiffError::New)?);
+            let (before, after) = (before.as_ref(), after.as_ref());
+            let step = self.step(before, after)?;
             if step == Step::Done {
-                break;
+                return Ok(());
+            }
+            if step != Step::Skip {
+                let ids = [old.id(), new.id()];
+                visit(self, before.filter(|_| step.advances_old()), after.filter(|_| step.advances_new()), ids)?;
             }
             if step.advances_old() {
                 old.advance().map_err(DiffError::Old)?;
@@ -197,8 +232,18 @@ impl<'a, 's> RowDiffer<'a, 's> {
                 new.advance().map_err(DiffError::New)?;
             }
         }
-        self.finish(changeset);
-        Ok(())
+    }
+
+    /// Replaces `record` by the changeset record of an old row.
+    pub fn encode_old(&self, cell: &Cell<'_>, record: &mut Vec<u8>) -> Result<(), DiffError> {
+        record.clear();
+        encode(self.old_db, self.old, cell, record).map_err(DiffError::Old)
+    }
+
+    /// Replaces `record` by the changeset record of a new row.
+    pub fn encode_new(&self, cell: &Cell<'_>, record: &mut Vec<u8>) -> Result<(), DiffError> {
+        record.clear();
+        encode(self.new_db, self.new, cell, record).map_err(DiffError::New)
     }
 
     /// Compares two versions of a leaf, which are known to be equal from byte `changed_end` on.
@@ -304,7 +349,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
         let (buffer, start) = self.rows.start(op);
         let record = buffer.len();
         encode(db, encoder, cell, buffer).map_err(error)?;
-        if self.shape.nullable_key.is_empty() || !self.shape.has_null_key(&buffer[record..]) {
+        if !self.shape.has_null_key(&buffer[record..]) {
             self.rows.end(op, start, self.shape.by_rowid);
             return Ok(());
         }

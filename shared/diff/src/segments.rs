@@ -2,6 +2,7 @@
 
 use maniac_sqlite_format::{Cell, Database, FormatError, TreePage};
 
+use crate::cell_list::CellId;
 use crate::tree_diff::Segment;
 use crate::trim::same_cells;
 
@@ -45,7 +46,7 @@ impl<'s, 'g> Cells<'s, 'g> {
                 self.page = Some(page);
             }
             let count = self.page.as_ref().map_or(0, TreePage::cell_count);
-            (self.cell, self.end) = match segment.cell {
+            (self.cell, self.end) = match segment.cell.map(usize::from) {
                 Some(cell) => (cell, (cell + 1).min(count)),
                 None => (0, count),
             };
@@ -57,6 +58,12 @@ impl<'s, 'g> Cells<'s, 'g> {
     #[inline]
     pub fn current(&self) -> Result<Option<Cell<'_>>, FormatError> {
         self.page.as_ref().map(|page| page.cell(self.cell)).transpose()
+    }
+
+    /// Identifies the current cell. The result is meaningless at the end.
+    #[inline]
+    pub fn id(&self) -> CellId {
+        CellId { page: self.page.as_ref().map_or(0, |page| page.no().0), index: self.cell as u16 }
     }
 
     #[inline]

@@ -6,11 +6,12 @@ use maniac_base::PageSource;
 use maniac_sqlite_format::{Database, Schema, Selection, Table};
 
 use crate::DiffError;
-use crate::extent::{Extent, Side, extent};
+use crate::extent::{Extent, Side};
 use crate::overflow::Chains;
 use crate::page_map::{MapDelta, PageMap};
 use crate::row_diff::{RowDiffer, TableShape};
 use crate::schema_match::{TableMatch, match_tables};
+use crate::table_pages::{TablePages, TableVisitor};
 use crate::touched::Touched;
 use crate::tree_diff::TreeDiffer;
 
@@ -92,7 +93,7 @@ pub(crate) fn rows_of_pair(
     table: &Table,
     selection: Selection,
     (old, new): (Option<&Database<'_>>, Option<&Database<'_>>),
-    filter: &mut Option<TableFilter<'_>>,
+    filter: &mut Option<TableVisitor<'_>>,
     changeset: &mut Vec<u8>,
 ) -> Result<(), DiffError> {
     let (map, touched) = (PageMap::default(), Touched::default());
@@ -100,20 +101,20 @@ pub(crate) fn rows_of_pair(
     let chains = Chains { all: true, ..Chains::default() };
     let before = pair.old.as_ref().map(|table| table.root);
     let tree = differ.run(before, Some(table.root), &mut MapDelta::default())?;
-    if let Some(filter) = filter {
-        let (old, new) = (Side { db: old, root: before }, Side { db: new, root: Some(table.root) });
-        if !filter(table, extent(old, new, &tree, !table.without_rowid)?) {
-            return Ok(());
-        }
+    let shape = &Arc::new(TableShape::new(pair, table, selection, (old, new)));
+    let (old, new) = (Side { db: old, root: before }, Side { db: new, root: Some(table.root) });
+    let pages = TablePages { table, shape, old, new, diff: &tree, chains: &chains };
+    if filter.as_mut().map_or(Ok(true), |filter| filter(&pages))? {
+        pages.differ().run(&tree, changeset)?;
     }
-    RowDiffer::new(&TableShape::new(pair, table, selection, (old, new)), old, new, &chains).run(&tree, changeset)
+    Ok(())
 }
 
 pub(crate) fn diff_all<'s>(
     (old, old_schema): (Option<&Database<'s>>, &Schema),
     (new, new_schema): (Option<&Database<'s>>, &Schema),
     selection: Selection,
-    mut filter: Option<TableFilter<'_>>,
+    mut filter: Option<TableVisitor<'_>>,
     sink: Sink<'_>,
 ) -> Result<Vec<u8>, DiffError> {
     let schema = schema_rows(old, new)?;

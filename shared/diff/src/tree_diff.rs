@@ -22,7 +22,7 @@ use crate::touched::Touched;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Segment {
     pub page: PageNo,
-    pub cell: Option<usize>,
+    pub cell: Option<u16>,
 }
 
 /// The rows that may differ, in key order for each snapshot. All other rows are unchanged.
@@ -148,7 +148,7 @@ impl<'s> Walk<'_, 's, '_> {
                 leaves = self.newer(db, child, !known, depth + 1, Some(table), leaves)?;
             }
             if !table && i < page.cell_count() {
-                self.result.new.push(Segment { page: no, cell: Some(i) });
+                self.result.new.push(Segment { page: no, cell: Some(i as u16) });
             }
         }
         Ok(false)
@@ -190,7 +190,7 @@ impl<'s> Walk<'_, 's, '_> {
                 leaves = self.older(db, child, retained, depth + 1, leaves)?;
             }
             if !page.kind().is_table() && i < page.cell_count() {
-                self.result.old.push(Segment { page: no, cell: Some(i) });
+                self.result.old.push(Segment { page: no, cell: Some(i as u16) });
             }
         }
         Ok(false)

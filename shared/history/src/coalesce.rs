@@ -49,7 +49,7 @@ impl Backlog {
         let Backlog { bytes, time_ms, before, after, pages, .. } = self;
         let version = after.version();
         let mut choice = ControlFlow::Continue(true);
-        let compared = compare(&before, &after, &pages, &mut |table, extent| {
+        let compared = compare(&before, &after, &pages, None, &mut |table, extent| {
             if choice.is_continue() {
                 choice = wanted(version, table, extent);
             }

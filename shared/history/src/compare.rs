@@ -5,12 +5,11 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use maniac_base::{PageError, PageNo, PageSource};
-use maniac_diff::{DiffError, Extent, Tracker};
+use maniac_diff::{DiffError, Extent, RowList, TableFilter, Tracker, resolve_filtered};
 use maniac_sqlite_format::Table;
 use maniac_store::Snapshot;
 
 /// The changesets that a comparison of pages has produced.
-#[derive(Default)]
 pub struct Comparison {
     pub schema: Vec<u8>,
     pub changeset: Vec<u8>,
@@ -18,37 +17,54 @@ pub struct Comparison {
     pub left_out: Vec<String>,
 }
 
-/// Derives the changes from `before` to `after` in `pages`. The rows of tables that `wanted`
-/// rejects are omitted.
+/// Derives the changes from `before` to `after` in `pages`, or from `references` if there are any.
+/// The rows of tables that `wanted` rejects are omitted.
 pub fn compare(
     before: &Snapshot,
     after: &Snapshot,
     pages: &[PageNo],
+    references: Option<&[u8]>,
     wanted: &mut dyn FnMut(&Table, Extent) -> bool,
 ) -> Result<Comparison, DiffError> {
     let (before, after) = (&ScannedSnapshot::new(before), &ScannedSnapshot::new(after));
     let mut left_out = Vec::new();
-    let captured = Tracker::new(before)?.capture_filtered(before, after, pages, &mut |table, extent| {
+    let filter: TableFilter<'_> = &mut |table, extent| {
         let wanted = wanted(table, extent);
         if !wanted {
             left_out.push(table.name.clone());
         }
         wanted
-    })?;
+    };
+    if let Some(references) = references {
+        let changeset = resolve_filtered(before, after, references, filter)?;
+        return Ok(Comparison { schema: Vec::new(), changeset, left_out });
+    }
+    let captured = Tracker::new(before)?.capture_filtered(before, after, pages, filter)?;
     Ok(Comparison { schema: captured.schema, changeset: captured.changeset, left_out })
+}
+
+/// Returns the changeset of `sqlite_schema` and the positions of the changed rows. `tracker` is at
+/// `before`.
+pub fn list_rows(
+    tracker: Tracker,
+    [before, after]: [&Snapshot; 2],
+    pages: &[PageNo],
+    wanted: Option<TableFilter<'_>>,
+) -> Result<(Vec<u8>, RowList), DiffError> {
+    tracker.list_rows(&ScannedSnapshot::new(before), &ScannedSnapshot::new(after), pages, wanted)
 }
 
 /// The number of bytes that a scan reads before it releases the mapped memory.
 const MAX_MAPPED_BYTES: usize = 32 << 20;
 
 /// Wraps a snapshot whose pages are read only once, and limits its resident memory.
-struct ScannedSnapshot<'s> {
+pub struct ScannedSnapshot<'s> {
     snapshot: &'s Snapshot,
     pages_read: AtomicUsize,
 }
 
 impl ScannedSnapshot<'_> {
-    fn new(snapshot: &Snapshot) -> ScannedSnapshot<'_> {
+    pub fn new(snapshot: &Snapshot) -> ScannedSnapshot<'_> {
         ScannedSnapshot { snapshot, pages_read: AtomicUsize::new(0) }
     }
 }

@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 
-use maniac_base::Version;
-use maniac_changeset::{ChangesetError, Item, Reader, Target};
-use maniac_diff::{Readable, Tracker, Trees, changed_rows, resolve_references};
+use maniac_base::{PageNo, Version};
+use maniac_changeset::{Item, Reader};
+use maniac_diff::{DiffError, Readable, Tracker, Trees, changed_rows, resolve_references};
 use maniac_sqlite_format::{Schema, Selection};
 use maniac_store::{EntryKind, Snapshot};
 
+use crate::compare::list_rows;
+use crate::pieces::Pieces;
 use crate::schema_diff::{schema_diff, schema_rows};
 use crate::schemas::part_of;
 use crate::settings::{SEQUENCE_TABLE, Settings};
 use crate::span::Span;
-use crate::{HistoryError, TableRow, TableRows};
+use crate::{HistoryError, TableRow};
 
 /// The changes that lead from one snapshot to another.
 #[derive(Debug)]
@@ -35,11 +37,27 @@ pub fn difference(from: &Snapshot, to: &Snapshot) -> Result<Difference, HistoryE
     if let Some(difference) = logged(from, to) {
         return Ok(difference);
     }
+    let captured = compare_pages(from, to, |tracker, pages| tracker.capture(from, to, pages))?;
+    Ok(Difference { schema: captured.schema, changeset: captured.changeset })
+}
+
+/// Returns the [`difference`]: the changeset of `sqlite_schema`, and that of the rows in pieces.
+pub fn difference_in_pieces(from: &Snapshot, to: &Snapshot) -> Result<(Vec<u8>, Pieces), HistoryError> {
+    if let Some(Difference { schema, changeset }) = logged(from, to) {
+        return Ok((schema, Pieces::Whole(changeset)));
+    }
+    let (schema, rows) = compare_pages(from, to, |tracker, pages| list_rows(tracker, [from, to], pages, None))?;
+    Ok((schema, Pieces::Listed(rows, Box::new([from.clone(), to.clone()]))))
+}
+
+/// Passes `compare` a tracker at `from` and the pages that differ.
+fn compare_pages<T>(
+    from: &Snapshot,
+    to: &Snapshot,
+    compare: impl Fn(Tracker, &[PageNo]) -> Result<T, DiffError>,
+) -> Result<T, HistoryError> {
     let pages = from.differing_pages(to)?;
-    let compared = |tracker: Tracker| {
-        let captured = tracker.capture(from, to, &pages)?;
-        Ok(Difference { schema: captured.schema, changeset: captured.changeset })
-    };
+    let compared = |tracker| compare(tracker, &pages);
     let part = Span::between(from, to).map(|Span { rowids, tables, .. }| {
         Tracker::of_part(from, &Vec::from_iter(rowids), tables.iter().map(String::as_str)).and_then(compared)
     });
@@ -83,11 +101,11 @@ pub fn difference_rows(
     from: &Snapshot,
     to: &Snapshot,
     only: Option<String>,
-) -> Result<impl Iterator<Item = Result<TableRow, ChangesetError>> + use<>, HistoryError> {
-    let Difference { schema: of_schema, changeset: of_tables } = difference(from, to)?;
+) -> Result<impl Iterator<Item = Result<TableRow, HistoryError>> + use<>, HistoryError> {
+    let (of_schema, of_tables) = difference_in_pieces(from, to)?;
     let version = to.version();
     let changeset = |source| HistoryError::Changeset { version, source };
-    let schema = Arc::new(tables_of(to, &of_tables)?);
+    let schema = Arc::new(part_of(to, of_tables.tables().map_err(changeset)?)?);
     let mut settings = settings(from, to, &schema, &of_schema)?;
     let of_schema = match Reader::new(&of_schema).next().transpose().map_err(changeset)? {
         Some(Item::Table(header)) => {
@@ -97,8 +115,8 @@ pub fn difference_rows(
         _ => Vec::new(),
     };
     settings.retain(|row| only.as_ref().is_none_or(|only| only.eq_ignore_ascii_case(&row.table)));
-    let of_schema = TableRows::new(of_schema, schema.clone(), only.clone());
-    let of_tables = TableRows::new(of_tables, schema, only);
+    let of_schema = Pieces::Whole(of_schema).rows(version, schema.clone(), only.clone());
+    let of_tables = of_tables.rows(version, schema, only);
     Ok(of_schema.chain(settings.into_iter().map(Ok)).chain(of_tables))
 }
 
@@ -133,16 +151,4 @@ fn settings(from: &Snapshot, to: &Snapshot, schema: &Schema, changes: &[u8]) -> 
     };
     let before = if is_unchanged { Settings::of(from, counters)? } else { Settings::read(from)? };
     Ok(before.differences(&Settings::of(to, counters)?))
-}
-
-/// Reads the part of a snapshot's schema that has the changeset's tables and SQLite's own.
-fn tables_of(snapshot: &Snapshot, changeset: &[u8]) -> Result<Schema, HistoryError> {
-    let mut names = Vec::new();
-    for item in Reader::new(changeset) {
-        let changeset = |source| HistoryError::Changeset { version: snapshot.version(), source };
-        if let Item::Table(header) = item.map_err(changeset)? {
-            names.push(Target::of(&header).table);
-        }
-    }
-    part_of(snapshot, names)
 }

@@ -6,17 +6,25 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Version};
-use maniac_diff::{Extent, resolve_references};
+use maniac_diff::{DiffError, Extent, Tracker, resolve_filtered, resolve_references};
 use maniac_sqlite_format::Table;
-use maniac_store::{Entry, EntryKind, Store, StoreError};
+use maniac_store::{Entry, EntryKind, Snapshot, Store, StoreError};
 
 use crate::HistoryError;
-use crate::compare::{Comparison, compare};
+use crate::compare::{compare, list_rows};
+use crate::counts::{Counts, count_rows, derive_counts};
 use crate::gaps::{GapReader, Gaps};
+use crate::pieces::Pieces;
 
 /// Decides whether to derive a table's rows, given the version, the table at that version, and the
 /// estimated size of its changes.
 pub type TableFilter<'f> = &'f mut dyn FnMut(Version, &Table, Extent) -> bool;
+
+/// Derives what a reader needs of a transaction from the snapshots before and after it.
+type Derive<'f, T> = &'f mut dyn FnMut(&mut Entry, [&Snapshot; 2]) -> Result<T, DiffError>;
+
+/// An entry with the result of its [`Derive`], or with `None` if it has its changesets instead.
+type Derived<T> = Result<(Entry, Option<T>), HistoryError>;
 
 /// Tables with more changed bytes are skipped when a stream checks the entry before its start.
 const MAX_CHECKED_BYTES: u64 = 16 << 20;
@@ -64,17 +72,43 @@ impl Iterator for Entries {
 impl Entries {
     /// Returns the next entry. If its changesets must be derived, `wanted` selects the tables.
     pub fn next_wanted(&mut self, wanted: TableFilter<'_>) -> Option<Result<Entry, HistoryError>> {
+        let next =
+            self.next_derived(&mut check_tables, &mut |entry, snapshots| derive_changesets(entry, snapshots, wanted))?;
+        Some(next.map(|(entry, _)| entry))
+    }
+
+    /// Returns the next entry, with its row changes in pieces instead of in its changeset.
+    pub(crate) fn next_in_pieces(&mut self) -> Option<Result<(Entry, Pieces), HistoryError>> {
+        Some(self.next_derived(&mut check_tables, &mut derive_pieces)?.map(|(mut entry, pieces)| {
+            let pieces = pieces.unwrap_or_else(|| Pieces::Whole(std::mem::take(&mut entry.changeset)));
+            (entry, pieces)
+        }))
+    }
+
+    /// Returns the next entry with the numbers of its changed rows. Its changeset may be missing.
+    pub(crate) fn next_counted(&mut self) -> Option<Result<(Entry, Counts), HistoryError>> {
+        let next =
+            self.next_derived(&mut |entry, snapshots| derive_counts(entry, snapshots).map(drop), &mut derive_counts)?;
+        Some(next.and_then(|(entry, counts)| {
+            let counts = counts.map_or_else(|| count_rows(&entry.changeset).map(Some), Ok);
+            let counts = counts.map_err(|source| HistoryError::Changeset { version: entry.version, source })?;
+            Ok((entry, counts))
+        }))
+    }
+
+    /// `check` reads the entry before the start, and `derive` the next one.
+    fn next_derived<T>(&mut self, check: Derive<'_, ()>, derive: Derive<'_, T>) -> Option<Derived<T>> {
         let result = match self.stored.next()? {
             Err(StoreError::HistoryPruned { .. })
                 if self.skips_pruned && self.store.snapshot(self.branch, self.after).is_ok() =>
             {
-                self.skip_to_head().and_then(|entry| self.derive_changes(entry, wanted))
+                self.skip_to_head().and_then(|entry| self.derive_changes(entry, derive))
             }
             entry => entry
                 .map_err(HistoryError::from)
-                .and_then(|entry| self.start().and_then(|()| self.derive_changes(entry, wanted))),
+                .and_then(|entry| self.start(check).and_then(|()| self.derive_changes(entry, derive))),
         };
-        if let Ok(entry) = &result {
+        if let Ok((entry, _)) = &result {
             self.after = entry.version;
         }
         Some(result)
@@ -140,12 +174,12 @@ impl Entries {
 
     /// Finds the tables that the entry before the start left unreadable. Later entries would not
     /// reveal a corrupt leaf unless they changed it.
-    fn start(&mut self) -> Result<(), HistoryError> {
+    fn start(&mut self, check: Derive<'_, ()>) -> Result<(), HistoryError> {
         if self.started {
             return Ok(());
         }
         if let Some(last) = self.after.0.checked_sub(1) {
-            match self.check_previous(Version(last)) {
+            match self.check_previous(Version(last), check) {
                 // The stream begins with the oldest version that is kept.
                 Err(HistoryError::Store(StoreError::HistoryPruned { .. })) => (),
                 result => result?,
@@ -155,45 +189,62 @@ impl Entries {
         Ok(())
     }
 
-    fn check_previous(&mut self, before: Version) -> Result<(), HistoryError> {
+    fn check_previous(&mut self, before: Version, check: Derive<'_, ()>) -> Result<(), HistoryError> {
         let last = self.store.entries(self.branch, before)?.up_to(self.after).next().transpose()?;
-        last.map_or(Ok(()), |last| {
-            self.derive_changes(last, &mut |_, _, extent| extent.bytes <= MAX_CHECKED_BYTES).map(drop)
-        })
+        last.map_or(Ok(()), |last| self.derive_changes(last, check).map(drop))
     }
 
-    /// Fills in an entry's changesets by comparing snapshots, if the log does not store them or if
+    /// Derives an entry's changes by comparing snapshots, if the log does not store them or if
     /// a table was unreadable before the entry.
-    fn derive_changes(&mut self, mut entry: Entry, wanted: TableFilter<'_>) -> Result<Entry, HistoryError> {
+    fn derive_changes<T>(&mut self, mut entry: Entry, derive: Derive<'_, T>) -> Derived<T> {
         if entry.fast_forward {
             let snapshot = |at| self.store.snapshot(self.branch, at);
             entry.pages = snapshot(entry.base)?.differing_pages(&snapshot(entry.version)?)?;
         }
         if entry.kind != EntryKind::Transaction || !entry.derived && self.gaps.is_empty() {
-            return Ok(entry);
+            return Ok((entry, None));
         }
         entry.derived = false;
-        let references = entry.references.take();
         if self.gaps.is_empty() {
             let snapshot = |at| self.store.snapshot(self.branch, at);
             let (before, after) = (snapshot(entry.base)?, snapshot(entry.version)?);
-            let mut wanted = |table: &Table, extent| wanted(entry.version, table, extent);
-            let compared = match references {
-                Some(references) => resolve_references(&before, &after, &references)
-                    .map(|changeset| Comparison { changeset, ..Comparison::default() }),
-                None => compare(&before, &after, &entry.pages, &mut wanted),
-            };
-            match compared {
-                Ok(compared) => {
-                    (entry.schema, entry.changeset) = (compared.schema, compared.changeset);
-                    entry.left_out = compared.left_out;
-                    return Ok(entry);
-                }
+            match derive(&mut entry, [&before, &after]) {
+                Ok(derived) => return Ok((Entry { references: None, ..entry }, Some(derived))),
                 Err(error) if error.is_invalid_content() => {}
                 Err(source) => return Err(HistoryError::Diff { version: entry.version, source }),
             }
         }
         GapReader { store: &self.store, branch: self.branch, gaps: &mut self.gaps }.derive_changes(&mut entry)?;
-        Ok(entry)
+        Ok((Entry { references: None, ..entry }, None))
+    }
+}
+
+fn derive_changesets(
+    entry: &mut Entry,
+    [before, after]: [&Snapshot; 2],
+    wanted: TableFilter<'_>,
+) -> Result<(), DiffError> {
+    let compared = compare(before, after, &entry.pages, entry.references.as_deref(), &mut |table, extent| {
+        wanted(entry.version, table, extent)
+    })?;
+    (entry.schema, entry.changeset, entry.left_out) = (compared.schema, compared.changeset, compared.left_out);
+    Ok(())
+}
+
+fn derive_pieces(entry: &mut Entry, snapshots @ [before, after]: [&Snapshot; 2]) -> Result<Pieces, DiffError> {
+    if let Some(references) = &entry.references {
+        return resolve_references(before, after, references).map(Pieces::Whole);
+    }
+    let (schema, rows) = list_rows(Tracker::new(before)?, snapshots, &entry.pages, None)?;
+    entry.schema = schema;
+    Ok(Pieces::Listed(rows, Box::new(snapshots.map(Snapshot::clone))))
+}
+
+/// Fails if a changed row is unreadable, unless its table's changes are too large to check.
+fn check_tables(entry: &mut Entry, snapshots @ [before, after]: [&Snapshot; 2]) -> Result<(), DiffError> {
+    let is_small: maniac_diff::TableFilter<'_> = &mut |_, extent| extent.bytes <= MAX_CHECKED_BYTES;
+    match &entry.references {
+        Some(references) => resolve_filtered(before, after, references, is_small).map(drop),
+        None => list_rows(Tracker::new(before)?, snapshots, &entry.pages, Some(is_small)).map(drop),
     }
 }

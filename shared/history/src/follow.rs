@@ -20,6 +20,7 @@ use maniac_store::{Entry, Header, Snapshot, Store, StoreError};
 use parking_lot::Mutex;
 
 use crate::entries::TableFilter;
+use crate::pieces::Pieces;
 use crate::schemas::{SchemaCache, schema_failed, sound_schema_of};
 use crate::{Entries, HistoryError, TableRows, entries};
 
@@ -302,13 +303,31 @@ impl Follower {
     /// Returns the next transaction. If its changesets must be derived, `wanted` selects the
     /// tables.
     pub fn next_wanted(&mut self, wanted: TableFilter<'_>) -> Option<Result<Entry, HistoryError>> {
+        let next = self.advance(|entries| Some(entries.next_wanted(wanted)?.map(|entry| (entry, ()))))?;
+        Some(next.map(|(entry, ())| entry))
+    }
+
+    /// Returns the next transaction, with its row changes in pieces instead of in its changeset.
+    pub(crate) fn next_in_pieces(&mut self) -> Option<Result<(Entry, Pieces), HistoryError>> {
+        self.advance(Entries::next_in_pieces)
+    }
+
+    /// Ends the iteration at `version`, inclusive, until the next refresh or error.
+    pub(crate) fn up_to(self, version: Version) -> Follower {
+        Follower { entries: self.entries.up_to(version), ..self }
+    }
+
+    fn advance<T>(
+        &mut self,
+        next: impl FnOnce(&mut Entries) -> Option<Result<(Entry, T), HistoryError>>,
+    ) -> Option<Result<(Entry, T), HistoryError>> {
         if self.failed
             && let Err(error) = self.refresh()
         {
             return Some(Err(error));
         }
-        let entry = self.entries.next_wanted(wanted)?.inspect_err(|_| self.failed = true);
-        if let Ok(entry) = &entry {
+        let entry = next(&mut self.entries)?.inspect_err(|_| self.failed = true);
+        if let Ok((entry, _)) = &entry {
             self.position = entry.version;
             self.stream.extend_cached_schema(entry);
         }

@@ -5,6 +5,7 @@
 mod changeset;
 mod coalesce;
 mod compare;
+mod counts;
 mod difference;
 mod entries;
 mod error;
@@ -12,6 +13,7 @@ mod events;
 mod follow;
 mod gaps;
 pub mod migration;
+mod pieces;
 pub mod relations;
 mod rows;
 mod schema_diff;

@@ -54,6 +54,11 @@ impl TableRows {
         TableRows { changeset, schema, only, at: 0, table: None }
     }
 
+    /// Continues with another changeset of the same schema.
+    pub(crate) fn restart(&mut self, changeset: Vec<u8>) {
+        (self.changeset, self.at, self.table) = (changeset, 0, None);
+    }
+
     fn read(&mut self) -> Result<Option<TableRow>, ChangesetError> {
         let header = self.table.as_ref().map(|table| table.header);
         let mut reader = Reader::resume(&self.changeset, header, self.at)?;
@@ -90,8 +95,7 @@ impl Iterator for TableRows {
     fn next(&mut self) -> Option<Self::Item> {
         let row = self.read();
         if !matches!(row, Ok(Some(_))) {
-            self.changeset.clear();
-            (self.at, self.table) = (0, None);
+            self.restart(Vec::new());
         }
         row.transpose()
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use maniac_base::PageNo;
 use maniac_changeset::{Field, Group, NULL_KEY_PREFIX, Op, Record, TableHeader, Writer, invert};
-use maniac_diff::{Captured, Tracker, diff, match_tables, resolve_references};
+use maniac_diff::{Captured, RowList, Tracker, count_references, diff, match_tables, resolve_references};
 use maniac_sqlite_format::{Database, Generated, Rows, Schema, Selection};
 use rusqlite::Connection;
 
@@ -284,11 +284,22 @@ impl History {
         }
     }
 
-    /// Resolving the row references gives the same changeset as the capture.
+    /// The row list and the row references give the same changeset as the capture.
     fn check_references(&self, pages: &FilePages, dirty: &[PageNo], captured: &Captured) {
+        let (schema, mut rows) = self.tracker.list_rows(&self.pages, pages, dirty, None).unwrap();
+        let counts: Vec<_> = rows.counts().map(|(table, count)| (table.to_owned(), count)).collect();
+        let listed = Vec::from_iter(std::iter::from_fn(|| rows.next_piece(&self.pages, pages).unwrap())).concat();
+        // A table's later pieces repeat its header.
+        let is_same = listed == captured.changeset
+            || listed.len() >= RowList::PIECE_BYTES && entries(&listed) == entries(&captured.changeset);
+        assert!(schema == captured.schema && is_same, "the row list differs\n{}", self.context());
         let (compact, references) = self.tracker.capture_compact(&self.pages, pages, dirty).unwrap();
         let changeset = match references {
-            Some(references) => resolve_references(&self.pages, pages, &references.into_bytes()).unwrap(),
+            Some(references) => {
+                let references = references.into_bytes();
+                assert_eq!(count_references(&self.pages, pages, &references).unwrap(), counts, "{}", self.context());
+                resolve_references(&self.pages, pages, &references).unwrap()
+            }
             None => compact.changeset,
         };
         assert!((&compact.schema, &changeset) == (&captured.schema, &captured.changeset), "{}", self.context());

@@ -12,6 +12,7 @@ use super::publication::Publication;
 use super::rows::{Change, ChangeKind, ChangesetRows, TableScan};
 use super::table::EventTable;
 use crate::HistoryError;
+use crate::pieces::Pieces;
 
 /// A version of the database.
 pub struct State {
@@ -60,7 +61,7 @@ impl Changes {
         publication: &mut Publication,
         before: Option<&State>,
         after: State,
-        changeset: Vec<u8>,
+        mut pieces: Pieces,
     ) -> Changes {
         let (mut parts, mut definitions, mut scans) = (VecDeque::new(), Vec::new(), Vec::new());
         let mut skipped = Vec::new();
@@ -89,7 +90,11 @@ impl Changes {
             }
         }
         parts.extend(definitions.into_iter().chain(scans));
-        parts.push_back(Part::Changeset(ChangesetRows::new(changeset, after.snapshot, after.schema, skipped)));
+        pieces.narrow(|name| {
+            !skipped.iter().any(|skipped| skipped == name)
+                && after.schema.table(name).is_none_or(|table| publication.table(table).is_some())
+        });
+        parts.push_back(Part::Changeset(ChangesetRows::new(pieces, after.snapshot, after.schema, skipped)));
         Changes { parts, ..Changes::default() }
     }
 

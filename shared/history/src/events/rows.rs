@@ -12,6 +12,7 @@ use super::cursor::RowCursor;
 use super::publication::Publication;
 use super::table::EventTable;
 use crate::HistoryError;
+use crate::pieces::Pieces;
 use crate::schemas::schema_failed;
 
 /// A reader yields after it has written this many bytes of rows.
@@ -92,6 +93,8 @@ impl TableScan {
 /// Reports the rows of a changeset. An update has only the changed columns there, so the others are
 /// read from the snapshot after the transaction.
 pub struct ChangesetRows {
+    pieces: Pieces,
+    /// The current piece.
     changeset: Vec<u8>,
     snapshot: Arc<Snapshot>,
     schema: Arc<Schema>,
@@ -115,12 +118,16 @@ struct Section {
 }
 
 impl ChangesetRows {
-    pub fn new(changeset: Vec<u8>, snapshot: Arc<Snapshot>, schema: Arc<Schema>, skipped: Vec<String>) -> Self {
-        ChangesetRows { changeset, snapshot, schema, skipped, header: None, at: 0, section: None }
+    pub fn new(pieces: Pieces, snapshot: Arc<Snapshot>, schema: Arc<Schema>, skipped: Vec<String>) -> Self {
+        ChangesetRows { pieces, changeset: Vec::new(), snapshot, schema, skipped, header: None, at: 0, section: None }
     }
 
     /// Appends some rows. Returns false once the changeset has no more.
     pub fn read(&mut self, publication: &mut Publication, out: &mut VecDeque<Change>) -> Result<bool, HistoryError> {
+        if self.at == self.changeset.len() {
+            let Some(piece) = self.pieces.next().transpose()? else { return Ok(false) };
+            (self.changeset, self.header, self.at) = (piece, None, 0);
+        }
         let version = self.snapshot.version();
         let malformed = |source| HistoryError::Changeset { version, source };
         let mut reader = Reader::resume(&self.changeset, self.header, self.at).map_err(malformed)?;
@@ -129,7 +136,7 @@ impl ChangesetRows {
             let offset = reader.offset();
             let mismatch = |what| malformed(ChangesetError::Malformed { offset, what });
             let change = match reader.next().transpose().map_err(malformed)? {
-                None => return Ok(false),
+                None => break,
                 Some(Item::Change(change)) => change,
                 Some(Item::Table(header)) => {
                     let Target { table: name, null_key } = Target::of(&header);

@@ -9,7 +9,9 @@ use super::changes::{Changes, State};
 use super::envelope::{Event, Step};
 use super::position::{Origin, Position, Progress, StepId};
 use super::publication::Publication;
-use crate::{Follower, HistoryError, Stream, difference, schema_of};
+use crate::difference::difference_in_pieces;
+use crate::pieces::Pieces;
+use crate::{Follower, HistoryError, Stream, schema_of};
 
 const PRUNED: &str = "the retention has pruned that part of the history";
 const DIVERGED: &str = "the store has been restored or has lost commits, and no longer has that version";
@@ -196,8 +198,8 @@ impl Events {
         let mut follower = self.follower.take().map_or_else(|| self.stream.follow_readable(self.version), Ok)?;
         let mut deferred = None;
         loop {
-            let entry = match follower.next() {
-                Some(Ok(entry)) if entry.version <= limit.version() => entry,
+            let (entry, pieces) = match follower.next_in_pieces() {
+                Some(Ok((entry, pieces))) if entry.version <= limit.version() => (entry, pieces),
                 Some(Err(error)) if is_pruned(&error) => return self.begin_difference(limit),
                 Some(Err(error)) => return Err(error),
                 _ => return Err(deferred.unwrap_or_else(|| self.lost(DIVERGED))),
@@ -210,20 +212,20 @@ impl Events {
                 return self.begin_difference(self.snapshot(entry.version)?);
             } else {
                 self.follower = Some(follower);
-                return self.begin_entry(entry);
+                return self.begin_entry(&entry, pieces);
             }
         }
     }
 
-    fn begin_entry(&mut self, entry: Entry) -> Result<(), HistoryError> {
-        let (before, schema) = match self.stream.schema_change(&entry)? {
+    fn begin_entry(&mut self, entry: &Entry, pieces: Pieces) -> Result<(), HistoryError> {
+        let (before, schema) = match self.stream.schema_change(entry)? {
             Some(change) => {
                 (Some(State { snapshot: self.snapshot(self.version)?, schema: change.before }), change.after)
             }
             None => (None, self.stream.schema(entry.version)?),
         };
         let after = State { snapshot: self.snapshot(entry.version)?, schema };
-        let changes = Changes::of_transaction(&mut self.publication, before.as_ref(), after, entry.changeset);
+        let changes = Changes::of_transaction(&mut self.publication, before.as_ref(), after, pieces);
         self.begin(entry.version, Some(entry.time_ms), Origin::Version(self.version), changes);
         Ok(())
     }
@@ -231,8 +233,8 @@ impl Events {
     fn begin_difference(&mut self, newer: Arc<Snapshot>) -> Result<(), HistoryError> {
         let state = |snapshot: Arc<Snapshot>| schema_of(&snapshot).map(|schema| State { snapshot, schema });
         let (version, before, after) = (newer.version(), state(self.snapshot(self.version)?)?, state(newer)?);
-        let changeset = difference(&before.snapshot, &after.snapshot)?.changeset;
-        let changes = Changes::of_transaction(&mut self.publication, Some(&before), after, changeset);
+        let (_, pieces) = difference_in_pieces(&before.snapshot, &after.snapshot)?;
+        let changes = Changes::of_transaction(&mut self.publication, Some(&before), after, pieces);
         self.begin(version, self.commit_time(version)?, Origin::Version(self.version), changes);
         Ok(())
     }

@@ -7,7 +7,8 @@ use maniac_base::{BranchId, Version};
 use maniac_store::{Entry, Store, Unreadable, VersionRef};
 
 use super::{Field, Point, Relation, Row, Rows, Type};
-use crate::{Follower, HistoryError, Stream, TableRow, TableRows, unreadable_reason};
+use crate::pieces::PieceRows;
+use crate::{Follower, HistoryError, Stream, TableRow, unreadable_reason};
 
 /// The declaration of `maniac_changes`.
 pub const CHANGES: Relation = Relation {
@@ -54,7 +55,7 @@ pub fn changes(store: &Arc<Store>, branch: BranchId, of: ChangesOf) -> Result<Ro
     let (after, up_to) = of.within;
     let follower = Stream::new(store, branch).follow(after.map_or(from, |after| after.max(from)))?;
     let to = up_to.map_or(to, |up_to| up_to.min(to));
-    Ok(Box::new(Changes { follower, to, table: of.table, at: None, unreadable: VecDeque::new() }))
+    Ok(Box::new(Changes { follower: follower.up_to(to), to, table: of.table, at: None, unreadable: VecDeque::new() }))
 }
 
 struct Changes {
@@ -62,7 +63,7 @@ struct Changes {
     to: Version,
     table: Option<String>,
     /// The version, the time and the remaining rows of the current transaction.
-    at: Option<(Version, i64, TableRows)>,
+    at: Option<(Version, i64, PieceRows)>,
     /// The pending reports of the current transaction's unreadable tables.
     unreadable: VecDeque<Row>,
 }
@@ -78,19 +79,23 @@ impl Iterator for Changes {
             if let Some((version, time_ms, rows)) = &mut self.at {
                 let (version, time_ms) = (*version, *time_ms);
                 match rows.next() {
-                    Some(Ok(row)) => return Some(Ok(changed(version, time_ms, row))),
-                    Some(Err(source)) => return Some(Err(HistoryError::Changeset { version, source })),
+                    Some(row) => return Some(row.map(|row| changed(version, time_ms, row))),
                     None => self.at = None,
                 }
             }
-            match self.follower.next()? {
-                Ok(entry) if entry.version > self.to => return None,
-                Ok(entry) => {
+            match self.follower.next_in_pieces()? {
+                Ok((entry, _)) if entry.version > self.to => return None,
+                Ok((entry, pieces)) => {
                     let tables = entry.unreadable.iter().filter(|unreadable| is_asked(&self.table, unreadable));
                     self.unreadable = tables.map(|table| unreadable(&entry, table)).collect();
-                    let Entry { version, time_ms, changeset, .. } = entry;
-                    match self.follower.stream().rows(version, changeset, self.table.clone()) {
-                        Ok(rows) => self.at = Some((version, time_ms, rows)),
+                    if pieces.is_empty() {
+                        continue;
+                    }
+                    let Entry { version, time_ms, .. } = entry;
+                    match self.follower.stream().schema(version) {
+                        Ok(schema) => {
+                            self.at = Some((version, time_ms, pieces.rows(version, schema, self.table.clone())))
+                        }
                         Err(error) => return Some(Err(error)),
                     }
                 }

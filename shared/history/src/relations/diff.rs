@@ -87,8 +87,7 @@ pub fn diff(from: &Snapshot, to: &Snapshot, only: Option<String>) -> Result<Rows
         return Err(HistoryError::NoSuchTable { name, from: from.version(), to: version });
     }
     Ok(Box::new(rows.map(move |row| {
-        let TableRow { table, op, key, old, new, shadow_of } =
-            row.map_err(|source| HistoryError::Changeset { version, source })?;
+        let TableRow { table, op, key, old, new, shadow_of } = row?;
         let (old, new, shadow_of) = (old.into(), new.into(), shadow_of.into());
         Ok(vec![Field::Text(table), Field::text(op.name()), Field::Text(key), old, new, shadow_of])
     })))

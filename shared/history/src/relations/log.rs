@@ -1,13 +1,12 @@
 //! `maniac_log`: a row per log entry in a branch's history, oldest first.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Value, Version};
-use maniac_changeset::{ChangesetError, Item, Reader, Target};
 use maniac_store::{Entry, EntryKind, Store, StoreError};
 
 use super::{Field, Relation, Row, Rows, Type};
+use crate::counts::Counts;
 use crate::{HistoryError, JsonObject, entries};
 
 /// The declaration of `maniac_log`.
@@ -35,25 +34,23 @@ pub fn log(
     (after, up_to): (Option<Version>, Option<Version>),
 ) -> Result<Rows, HistoryError> {
     let mut after = after.unwrap_or(Version(0));
-    let (first, entries) = loop {
+    let (first, mut entries) = loop {
         let mut entries = entries(store, branch, after)?;
         if let Some(up_to) = up_to {
             entries = entries.up_to(up_to);
         }
-        match entries.next() {
+        match entries.next_counted() {
             Some(Err(HistoryError::Store(StoreError::HistoryPruned { oldest, .. }))) if oldest > after => {
                 after = oldest
             }
             first => break (first, entries),
         }
     };
-    Ok(Box::new(first.into_iter().chain(entries).map(|entry| {
-        let entry = entry?;
-        row(&entry).map_err(|source| HistoryError::Changeset { version: entry.version, source })
-    })))
+    let entries = first.into_iter().chain(std::iter::from_fn(move || entries.next_counted()));
+    Ok(Box::new(entries.map(|entry| entry.map(|(entry, counts)| row(&entry, &counts)))))
 }
 
-fn row(entry: &Entry) -> Result<Row, ChangesetError> {
+fn row(entry: &Entry, counts: &Counts) -> Row {
     let kind = match (entry.kind, entry.schema.is_empty()) {
         (EntryKind::Transaction, _) if !entry.unreadable.is_empty() => "unreadable",
         (EntryKind::Transaction, _) if entry.is_resync => "resync",
@@ -71,41 +68,20 @@ fn row(entry: &Entry) -> Result<Row, ChangesetError> {
         (EntryKind::Membership, _) => "membership",
         (EntryKind::Blank, _) => "blank",
     };
-    let counts = count(&entry.changeset)?;
-    let rows = counts.iter().map(|(_, rows)| rows).sum();
+    let rows: u64 = counts.iter().flatten().map(|(_, rows)| rows).sum();
     let mut tables = JsonObject::default();
-    counts.iter().for_each(|(table, rows)| tables.add(table, &Value::Integer(*rows)));
+    counts.iter().flatten().for_each(|(table, rows)| tables.add(table, &Value::Integer(*rows as i64)));
     // The number of changed rows is unknown for an unreadable table.
     let unreadable = || entry.unreadable.iter();
     unreadable().filter_map(|unreadable| unreadable.table.as_ref()).for_each(|table| tables.add(table, &Value::Null));
-    let none = unreadable().any(|unreadable| unreadable.table.is_none());
-    Ok(vec![
+    let none = counts.is_none() || unreadable().any(|unreadable| unreadable.table.is_none());
+    vec![
         Field::count(entry.version.0),
         Field::Time(entry.time_ms),
         Field::text(kind),
         if none { Field::Null } else { Field::Text(tables.finish()) },
-        if entry.unreadable.is_empty() { Field::Integer(rows) } else { Field::Null },
+        if counts.is_some() && entry.unreadable.is_empty() { Field::count(rows) } else { Field::Null },
         Field::count(entry.pages.len() as u64),
         Field::count(entry.bytes),
-    ])
-}
-
-/// Counts the changed rows of each table.
-fn count(changeset: &[u8]) -> Result<Vec<(String, i64)>, ChangesetError> {
-    let mut tables: Vec<(String, i64)> = Vec::new();
-    let mut places = HashMap::new();
-    let mut at = 0;
-    for item in Reader::new(changeset) {
-        match item? {
-            Item::Table(header) => {
-                let table = Target::of(&header).table;
-                at = *places.entry(table).or_insert(tables.len());
-                if at == tables.len() {
-                    tables.push((table.to_owned(), 0));
-                }
-            }
-            Item::Change(_) => tables[at].1 += 1,
-        }
-    }
-    Ok(tables)
+    ]
 }

@@ -1,0 +1,223 @@
+//! Lists changed rows by their positions, and encodes them later in pieces of bounded size.
+//!
+//! Listing decodes each row once, so it finds any corruption before a row is delivered. The pieces
+//! have the changes of the whole changeset, in its order. See docs/design/109-row-lists.md.
+
+use std::collections::VecDeque;
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::Arc;
+
+use maniac_base::PageSource;
+use maniac_changeset::{Item, Op, Reader, Record, Writer};
+use maniac_sqlite_format::Database;
+
+use crate::DiffError;
+use crate::cell_list::{CellId, CellList, CellReader};
+use crate::overflow::Chains;
+use crate::row_diff::{RowDiffer, TableShape};
+use crate::table_pages::TablePages;
+
+/// The positions of the rows that differ between two snapshots.
+#[derive(Debug, Default)]
+pub struct RowList {
+    tables: VecDeque<TableList>,
+}
+
+impl RowList {
+    /// A piece ends with its table, or with the row that gives it this many bytes.
+    pub const PIECE_BYTES: usize = 4 << 20;
+
+    pub(crate) fn add(&mut self, pages: &TablePages<'_, '_>) -> Result<(), DiffError> {
+        let mut table = TableList::scan(pages, &mut DeletedKeys::default())?;
+        // With a key other than the rowid, a deleted and an inserted row may be the same row.
+        if !pages.shape.by_rowid && !table.deleted.is_empty() && !table.inserted.is_empty() {
+            let mut keys = DeletedKeys::read(pages, table.deleted)?;
+            table = TableList::scan(pages, &mut keys)?;
+            table.deleted = keys.without_moved(table.deleted);
+        }
+        self.tables.extend((table.count() > 0).then_some(table));
+        Ok(())
+    }
+
+    /// Returns the name of each changed table and the number of its remaining rows.
+    pub fn counts(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.tables.iter().map(|table| (table.shape.header().name, table.count()))
+    }
+
+    /// Keeps only the tables whose names `is_wanted` accepts.
+    pub fn retain(&mut self, mut is_wanted: impl FnMut(&str) -> bool) {
+        self.tables.retain(|table| is_wanted(table.shape.header().name));
+    }
+
+    /// Removes the next rows, and returns them as a changeset, or `None` if no row is left. The
+    /// snapshots must be those that were compared.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read. The list must then be discarded.
+    pub fn next_piece(&mut self, old: &dyn PageSource, new: &dyn PageSource) -> Result<Option<Vec<u8>>, DiffError> {
+        let Some(table) = self.tables.front_mut() else { return Ok(None) };
+        let (old, new) = (Database::open(old).map_err(DiffError::Old)?, Database::open(new).map_err(DiffError::New)?);
+        let mut piece = table.encode(old.as_ref(), new.as_ref())?;
+        if piece.len() < RowList::PIECE_BYTES {
+            piece.append(&mut table.null_keys);
+            self.tables.pop_front();
+        }
+        Ok(Some(piece))
+    }
+}
+
+/// The changed rows of one table.
+#[derive(Debug)]
+struct TableList {
+    shape: Arc<TableShape>,
+    deleted: CellList,
+    /// The old and the new cells, pairwise.
+    updated: [CellList; 2],
+    inserted: CellList,
+    /// The changeset of the rows whose declared key holds NULL. Few tables have any.
+    null_keys: Vec<u8>,
+}
+
+impl TableList {
+    /// Compares the rows. A new row is an update if `keys` has its key.
+    fn scan(pages: &TablePages<'_, '_>, keys: &mut DeletedKeys) -> Result<TableList, DiffError> {
+        let (shape, mut differ, mut old_cells) = (pages.shape.clone(), pages.differ(), CellReader::new(pages.old.db));
+        let [mut deleted, mut from, mut to, mut inserted] = <[CellList; 4]>::default();
+        let (mut before, mut after, mut null_keys) = (Vec::new(), Vec::new(), Vec::new());
+        differ.walk(pages.diff, |differ, mut old, mut new, [old_id, new_id]| {
+            old.map_or(Ok(()), |old| differ.encode_old(old, &mut before))?;
+            new.map_or(Ok(()), |new| differ.encode_new(new, &mut after))?;
+            if old.is_some() && new.is_some() && before == after {
+                return Ok(());
+            }
+            differ.record(old.take_if(|_| shape.has_null_key(&before)), None)?;
+            differ.record(None, new.take_if(|_| shape.has_null_key(&after)))?;
+            let has_same_key = |before: &[u8]| shape.by_rowid || shape.key_of(before).eq(shape.key_of(&after));
+            let mut origin = old.map(|_| old_id);
+            if let Some(id) = origin.take_if(|_| new.is_none() || !has_same_key(&before)) {
+                deleted.push(id);
+            }
+            if new.is_none() {
+                return Ok(());
+            }
+            if origin.is_none() {
+                origin = keys.take(&shape, &after, |id| {
+                    differ.encode_old(&old_cells.cell(id).map_err(DiffError::Old)?, &mut before)?;
+                    Ok(has_same_key(&before))
+                })?;
+            }
+            match origin {
+                None => inserted.push(new_id),
+                Some(_) if before == after => {}
+                Some(id) => {
+                    from.push(id);
+                    to.push(new_id);
+                }
+            }
+            Ok(())
+        })?;
+        differ.finish(&mut null_keys);
+        Ok(TableList { shape, deleted, updated: [from, to], inserted, null_keys })
+    }
+
+    fn count(&self) -> u64 {
+        self.deleted.count() + self.updated[0].count() + self.inserted.count() + count_changes(&self.null_keys)
+    }
+
+    /// Removes and encodes rows until a piece is full: deletes, then updates, then inserts.
+    fn encode(&mut self, old: Option<&Database<'_>>, new: Option<&Database<'_>>) -> Result<Vec<u8>, DiffError> {
+        let (chains, header) = (Chains::default(), self.shape.header());
+        let differ = RowDiffer::new(&self.shape, old, new, &chains);
+        let (mut old, mut new) = (CellReader::new(old), CellReader::new(new));
+        let (mut writer, mut before, mut after) = (Writer::new(), Vec::new(), Vec::new());
+        while writer.len() < RowList::PIECE_BYTES {
+            let (from, to) = match self.deleted.pop() {
+                None => (self.updated[0].pop(), self.updated[1].pop().or_else(|| self.inserted.pop())),
+                deleted => (deleted, None),
+            };
+            if writer.is_empty() && from.or(to).is_some() {
+                writer.table(&header);
+            }
+            from.map_or(Ok(()), |id| differ.encode_old(&old.cell(id).map_err(DiffError::Old)?, &mut before))?;
+            to.map_or(Ok(()), |id| differ.encode_new(&new.cell(id).map_err(DiffError::New)?, &mut after))?;
+            match (from, to) {
+                (None, None) => break,
+                (Some(_), None) => writer.whole_row(Op::Delete, &before),
+                (None, Some(_)) => writer.whole_row(Op::Insert, &after),
+                (Some(_), Some(_)) => {
+                    let parsed = |record| Record::parse(record, header.columns()).expect("an encoded record");
+                    writer.update(&header, parsed(&before), parsed(&after));
+                }
+            }
+        }
+        Ok(writer.take())
+    }
+}
+
+/// Returns the number of changes in a changeset that this crate has written.
+pub(crate) fn count_changes(changeset: &[u8]) -> u64 {
+    Reader::new(changeset).filter(|item| matches!(item, Ok(Item::Change(_)))).count() as u64
+}
+
+/// The deleted rows of a table, sorted by the hashes of their keys. A row takes 16 bytes.
+#[derive(Default)]
+struct DeletedKeys(Vec<DeletedKey>);
+
+struct DeletedKey {
+    hash: u32,
+    id: CellId,
+    has_moved: bool,
+}
+
+fn key_hash(shape: &TableShape, record: &[u8]) -> u32 {
+    let mut hasher = DefaultHasher::new();
+    shape.key_of(record).for_each(|field| hasher.write(field));
+    hasher.finish() as u32
+}
+
+impl DeletedKeys {
+    fn read(pages: &TablePages<'_, '_>, mut deleted: CellList) -> Result<DeletedKeys, DiffError> {
+        let (differ, mut cells, mut record) = (pages.differ(), CellReader::new(pages.old.db), Vec::new());
+        let mut keys = Vec::with_capacity(deleted.count() as usize);
+        while let Some(id) = deleted.pop() {
+            differ.encode_old(&cells.cell(id).map_err(DiffError::Old)?, &mut record)?;
+            keys.push(DeletedKey { hash: key_hash(pages.shape, &record), id, has_moved: false });
+        }
+        keys.sort_unstable_by_key(|key| key.hash);
+        Ok(DeletedKeys(keys))
+    }
+
+    /// Finds the row with the key of `record`, and marks it as moved. `is_it` compares the key of a
+    /// row whose hash matches.
+    fn take(
+        &mut self,
+        shape: &TableShape,
+        record: &[u8],
+        mut is_it: impl FnMut(CellId) -> Result<bool, DiffError>,
+    ) -> Result<Option<CellId>, DiffError> {
+        if self.0.is_empty() {
+            return Ok(None);
+        }
+        let hash = key_hash(shape, record);
+        let first = self.0.partition_point(|key| key.hash < hash);
+        for key in self.0[first..].iter_mut().take_while(|key| key.hash == hash) {
+            if !key.has_moved && is_it(key.id)? {
+                key.has_moved = true;
+                return Ok(Some(key.id));
+            }
+        }
+        Ok(None)
+    }
+
+    fn without_moved(mut self, mut deleted: CellList) -> CellList {
+        self.0.retain(|key| key.has_moved);
+        self.0.sort_unstable_by_key(|key| key.id);
+        let mut remaining = CellList::default();
+        while let Some(id) = deleted.pop() {
+            if self.0.binary_search_by_key(&id, |key| key.id).is_err() {
+                remaining.push(id);
+            }
+        }
+        remaining
+    }
+}

@@ -1,0 +1,34 @@
+//! The result of comparing a table's b-trees, before any row is compared.
+
+use std::sync::Arc;
+
+use maniac_sqlite_format::Table;
+
+use crate::DiffError;
+use crate::extent::{Extent, Side, extent};
+use crate::overflow::Chains;
+use crate::row_diff::{RowDiffer, TableShape};
+use crate::tree_diff::TreeDiff;
+
+/// The pages of one table whose rows may differ.
+pub(crate) struct TablePages<'a, 's> {
+    pub table: &'a Table,
+    pub shape: &'a Arc<TableShape>,
+    pub old: Side<'a, 's>,
+    pub new: Side<'a, 's>,
+    pub diff: &'a TreeDiff,
+    pub chains: &'a Chains,
+}
+
+/// Examines a table, and returns true if its rows are to be added to the changeset.
+pub(crate) type TableVisitor<'f> = &'f mut dyn FnMut(&TablePages<'_, '_>) -> Result<bool, DiffError>;
+
+impl<'a, 's> TablePages<'a, 's> {
+    pub fn extent(&self) -> Result<Extent, DiffError> {
+        extent(self.old, self.new, self.diff, !self.table.without_rowid)
+    }
+
+    pub fn differ(&self) -> RowDiffer<'a, 's> {
+        RowDiffer::new(self.shape, self.old.db, self.new.db, self.chains)
+    }
+}
