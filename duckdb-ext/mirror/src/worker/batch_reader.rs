@@ -1,6 +1,7 @@
 //! Reads the next batch from the source. For each table it chooses the cheaper of decoding the
 //! changes and reloading the table, by the sink's cost model.
 
+use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use maniac_base::Version;
@@ -19,6 +20,9 @@ use crate::apply::history_batch::needs_own_batch;
 const MAX_BATCH_BYTES: usize = 96 << 20;
 /// The batch size during a backlog. Fewer, larger transactions let the mirror catch up.
 const CATCH_UP_COMMITS: usize = 20_000;
+/// Larger changes to a table outside the selection are not read. Smaller ones cost less to decode
+/// and ignore than a commit that lacks a table.
+const MAX_IGNORED_BYTES: u64 = 64 << 10;
 
 #[derive(Default)]
 pub struct BatchReader {
@@ -34,6 +38,7 @@ impl BatchReader {
         let mut coalesce = Coalesce::new(applier.sink().capabilities().renames_altered);
         let mut memory = 0;
         let mut unreadable = None;
+        let mut left_out = HashSet::new();
         self.copy_costs.begin(behind, applier.sink().capabilities().costs);
         if behind && let Some(squashed) = self.squash_backlog(applier)? {
             return Ok((vec![squashed], false));
@@ -54,7 +59,8 @@ impl BatchReader {
                 return Ok((batch, true));
             }
             memory += more;
-            if !commit.left_out.is_empty() {
+            if commit.left_out.iter().any(|table| !left_out.contains(table)) {
+                left_out.extend(commit.left_out.iter().cloned());
                 for table in &commit.left_out {
                     batch.iter_mut().for_each(|earlier| earlier.leave_out(table));
                 }
@@ -136,6 +142,8 @@ impl BatchReader {
             return Strategy::Follow;
         }
         let estimate = self.copy_costs.tables.entry(table.to_ascii_lowercase()).or_default();
+        estimate.copied |=
+            known.is_none() && extent.bytes > MAX_IGNORED_BYTES && !applier.options().selection.has(table);
         let rows = estimate.rows + extent.rows;
         if estimate.copied || rows < MIN_ROWS_FOR_COPY {
             return if estimate.copied { Strategy::Copy } else { Strategy::Follow };

@@ -94,7 +94,8 @@ struct TableInsert<'a> {
 
 /// Returns the batch's rows if it is small, not empty, and contains only inserts.
 pub fn insertions<'b>(batch: &Batch<'b>) -> Option<Insertions<'b>> {
-    if batch.commits.iter().any(|commit| commit.schema.is_some() || commit.unfollowed().next().is_some()) {
+    let is_mirrored = |name: &String| batch.tables.position(name).is_some();
+    if batch.commits.iter().any(|commit| commit.schema.is_some() || commit.unfollowed().any(is_mirrored)) {
         return None;
     }
     let changes = batch.commits.iter().flat_map(|commit| &commit.tables).flat_map(|changes| &changes.rows);
