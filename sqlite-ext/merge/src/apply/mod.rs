@@ -1,6 +1,7 @@
 //! Applies changesets and merge plans, by running SQL on the caller's connection.
 
 pub mod changeset;
+mod combine;
 mod compile_check;
 pub mod constraints;
 pub mod engine;

@@ -1,9 +1,9 @@
 //! Executes a merge plan in the open transaction of a connection, which need not have a store.
 
-use maniac_changeset::Group;
 use maniac_sqlite_host::{is_constraint, is_refusal};
 use rusqlite::Connection;
 
+use super::combine::combined;
 use super::engine::Engine;
 use super::foreign_keys::Violations;
 use super::guard::SettingsGuard;
@@ -105,15 +105,6 @@ pub fn execute_plan(
         }
     }
     Ok(None)
-}
-
-/// Returns a side's changes, with its conflicting ones if it wins. They are applied together,
-/// because a conflicting row may have to be deleted before another is inserted.
-fn combined(changes: &[u8], conflicting: &[u8], wins: bool) -> Result<Vec<u8>> {
-    let mut group = Group::new();
-    group.add(changes)?;
-    group.add(if wins { conflicting } else { &[] })?;
-    Ok(group.finish())
 }
 
 /// Returns the equivalent policy for replaying our own changes.

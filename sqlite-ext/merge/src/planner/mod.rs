@@ -181,9 +181,9 @@ fn plan_from(
         false => Vec::new(),
     };
     let changeset = |source| HistoryError::Changeset { version, source };
-    let whole = replaced.whole(&whole).map_err(changeset)?;
-    let base_to_theirs = replaced.base_to_theirs(&their_changes.changeset).map_err(changeset)?;
-    let base_to_ours = replaced.base_to_ours(&our_changes.changeset).map_err(changeset)?;
+    let whole = replaced.whole(whole).map_err(changeset)?;
+    let base_to_theirs = replaced.base_to_theirs(their_changes.changeset).map_err(changeset)?;
+    let base_to_ours = replaced.base_to_ours(our_changes.changeset).map_err(changeset)?;
     let mut renumbering = Renumbering::default();
     if let Some(constraints) = renumber {
         let inputs = renumbering::Inputs {

@@ -1,6 +1,7 @@
 //! The three-way merge of rows, in the column layout of the merged tables.
 
 use std::collections::{HashMap, HashSet};
+use std::hash::BuildHasher;
 
 use maniac_changeset::{Change, ChangesetError, Field, Op, Record, TableHeader, Target};
 use maniac_history::{TableRow, columns, row};
@@ -112,13 +113,27 @@ impl<'m> Rows<'m> {
         self.sides.decisions.get(part.0).map_or(RowsFrom::Ours, |decision| decision.rows)
     }
 
+    /// Returns our changes of the rows that they may have changed too.
     fn ours(&self) -> Result<Keyed<'m>, ChangesetError> {
         let mut keyed: Keyed<'m> = HashMap::new();
+        if self.sides.moves.base_to_ours.is_empty() {
+            return Ok(keyed);
+        }
+        let mut their_hashes = Vec::new();
+        each(&self.sides.moves.base_to_theirs, &mut |header, change| {
+            let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else { return };
+            if matches!(self.rows_from(part), RowsFrom::Both | RowsFrom::TheirsAndOurs) {
+                their_hashes.push(keyed.hasher().hash_one((part, shape.key_of(&shape.theirs, &change))));
+            }
+        })?;
+        their_hashes.sort_unstable();
         each(&self.sides.moves.base_to_ours, &mut |header, change| {
             let Some((part, shape)) = self.part(&self.ours_by_name, &header) else { return };
             if matches!(self.rows_from(part), RowsFrom::Both | RowsFrom::TheirsAndOurs) {
                 let key = (part, shape.key_of(&shape.ours, &change));
-                keyed.entry(key).or_default().push((header, change));
+                if their_hashes.binary_search(&keyed.hasher().hash_one(&key)).is_ok() {
+                    keyed.entry(key).or_insert_with(|| Vec::with_capacity(1)).push((header, change));
+                }
             }
         })?;
         Ok(keyed)
@@ -160,7 +175,7 @@ impl<'m> Rows<'m> {
                         }
                         return;
                     }
-                    let changes = twice.entry(key.clone()).or_default();
+                    let changes = twice.entry(key.clone()).or_insert_with(|| Vec::with_capacity(1));
                     if changes.is_empty() {
                         order.push(key);
                     }

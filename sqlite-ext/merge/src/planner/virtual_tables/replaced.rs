@@ -31,20 +31,20 @@ impl Replacements {
         self.documents.contains(&lineage)
     }
 
-    pub fn base_to_theirs(&self, changeset: &[u8]) -> Result<Vec<u8>, ChangesetError> {
+    pub fn base_to_theirs(&self, changeset: Vec<u8>) -> Result<Vec<u8>, ChangesetError> {
         self.rewritten(changeset, &self.base_to_theirs)
     }
 
-    pub fn base_to_ours(&self, changeset: &[u8]) -> Result<Vec<u8>, ChangesetError> {
+    pub fn base_to_ours(&self, changeset: Vec<u8>) -> Result<Vec<u8>, ChangesetError> {
         self.rewritten(changeset, &self.base_to_ours)
     }
 
-    pub fn whole(&self, changeset: &[u8]) -> Result<Vec<u8>, ChangesetError> {
+    pub fn whole(&self, changeset: Vec<u8>) -> Result<Vec<u8>, ChangesetError> {
         self.rewritten(changeset, &self.whole)
     }
 
-    fn rewritten(&self, changeset: &[u8], added: &[u8]) -> Result<Vec<u8>, ChangesetError> {
-        let mut out = rewritten(changeset, &self.rules)?;
+    fn rewritten(&self, changeset: Vec<u8>, added: &[u8]) -> Result<Vec<u8>, ChangesetError> {
+        let mut out = if self.rules.is_empty() { changeset } else { rewritten(&changeset, &self.rules)? };
         out.extend_from_slice(added);
         Ok(out)
     }
