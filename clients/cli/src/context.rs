@@ -13,7 +13,7 @@ use sqlite_maniac::{Branch, Database, store_of};
 
 use crate::args::{JsonObject, Selection};
 use crate::failure::{Failure, Result, at_path};
-use crate::output::{Output, object};
+use crate::output::{Output, abbreviated, object};
 use crate::signals;
 
 /// The columns of Maniac's tables that contain JSON.
@@ -216,12 +216,14 @@ impl Session {
         rows.map(|row| row.map_err(|error| self.explain(error))).collect()
     }
 
-    /// Prints the rows of one of Maniac's tables.
+    /// Prints the rows of one of Maniac's tables. Long values are abbreviated, except in JSON.
     pub fn print(&self, output: Output, sql: &str, parameters: impl Params) -> Result {
         let mut statement = self.connection.prepare(sql).map_err(|error| self.explain(error))?;
         let columns = names(&statement);
-        let nest = |(name, value): (&String, Value)| {
-            if output.json && JSON_COLUMNS.contains(&name.as_str()) { parsed(value) } else { value }
+        let nest = |(name, value): (&String, Value)| match (name.as_str(), value) {
+            (name, value) if output.json && JSON_COLUMNS.contains(&name) => parsed(value),
+            ("old" | "new" | "current", Value::String(row)) if row.starts_with('{') => abbreviated(&row).into(),
+            (_, value) => value,
         };
         let rows = statement.query_map(parameters, |row| Ok(columns.iter().zip(values(row)).map(nest).collect()))?;
         output.rows(&columns, rows.map(|row| row.map_err(|error| self.explain(error))))

@@ -7,8 +7,12 @@ use serde_json::Value;
 use crate::args::JsonObject;
 use crate::failure::Result;
 
-/// The widths of a table's columns are taken from this many rows.
+/// The widths of a table's columns are taken from this many rows or bytes.
 const MEASURED_ROWS: usize = 1000;
+const MEASURED_BYTES: usize = 1 << 20;
+/// A string of more characters is abbreviated to its first `ABBREVIATED_CHARS`.
+const MAX_CHARS: usize = 200;
+const ABBREVIATED_CHARS: usize = 60;
 
 #[derive(Clone, Copy)]
 pub struct Output {
@@ -35,9 +39,15 @@ impl Output {
             writeln!(out, "]")?;
             return Ok(out.flush()?);
         }
-        let cells = |row: Result<Vec<Value>>| Ok(row?.iter().map(text).collect::<Vec<_>>());
-        let mut first = vec![columns.to_vec()];
-        first.extend(rows.by_ref().take(MEASURED_ROWS).map(cells).collect::<Result<Vec<_>>>()?);
+        let cells = |row: Result<Vec<Value>>| row.map(|row| row.iter().map(text).collect::<Vec<_>>());
+        let (mut first, mut bytes) = (vec![columns.to_vec()], 0);
+        while first.len() <= MEASURED_ROWS
+            && bytes < MEASURED_BYTES
+            && let Some(row) = rows.next().map(cells).transpose()?
+        {
+            bytes += row.iter().map(String::len).sum::<usize>();
+            first.push(row);
+        }
         let width = |column: usize| first.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
         let widths: Vec<usize> = (0..columns.len()).map(width).collect();
         for row in first.into_iter().map(Ok).chain(rows.map(cells)) {
@@ -60,12 +70,35 @@ pub fn object(columns: &[String], row: Vec<Value>) -> JsonObject {
     object
 }
 
+/// Abbreviates the long texts and blobs in the JSON text of a row, and adds their sizes.
+pub fn abbreviated(mut json: &str) -> String {
+    let mut out = String::new();
+    while json.len() > MAX_CHARS
+        && let Some(start) = json.find('"')
+    {
+        let mut strings = serde_json::Deserializer::from_str(&json[start..]).into_iter::<String>();
+        let Some(Ok(string)) = strings.next() else { break };
+        let (end, chars) = (start + strings.byte_offset(), string.chars().count());
+        if chars <= MAX_CHARS {
+            out += &json[..end];
+        } else {
+            let digits = string.strip_prefix("x'").and_then(|rest| rest.strip_suffix('\''));
+            let size = digits.map_or(format!("{chars} characters"), |digits| format!("{} bytes", digits.len() / 2));
+            let prefix = Value::String(string.chars().take(ABBREVIATED_CHARS).collect());
+            out += &format!("{}{prefix}... ({size})", &json[..start]);
+        }
+        json = &json[end..];
+    }
+    out + json
+}
+
 /// Formats a value for a person. Control characters are escaped, and NULL is empty.
 pub fn text(value: &Value) -> String {
     let escape =
         |letter: char| if letter.is_control() { letter.escape_default().collect() } else { letter.to_string() };
     match value {
         Value::Null => String::new(),
+        Value::String(text) if !text.contains(char::is_control) => text.clone(),
         Value::String(text) => text.chars().map(escape).collect(),
         other => other.to_string(),
     }
