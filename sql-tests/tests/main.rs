@@ -52,6 +52,7 @@ mod lake_maintenance;
 mod lake_options;
 mod lake_others;
 mod lake_waits;
+mod large_changes;
 mod late_keys;
 mod live_copies;
 mod located_keys;

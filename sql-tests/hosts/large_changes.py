@@ -1,0 +1,113 @@
+"""Large transactions are read in pieces, and large values only where they are needed."""
+
+import ctypes
+import json
+
+from following import STORE, connect, duckdb, maniac, maniac_json, run_case, value
+
+
+def new_store(script):
+    db = connect(f"{STORE}?vfs=maniac")
+    db.executescript(f"PRAGMA synchronous = OFF; {script}")
+    return db
+
+
+def numbers(count):
+    return f"WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < {count})"
+
+
+def last_entry(db):
+    return db.execute("SELECT kind, tables, rows FROM maniac_log WHERE version = maniac_head()").fetchall()[0]
+
+
+def pieces_have_every_change_in_order():
+    """Rows are deleted, updated, moved to other rowids and inserted, under each kind of key."""
+    tables = {"a": "(k INTEGER PRIMARY KEY, v)", "b": "(k INT PRIMARY KEY, v)", "c": "(k INT PRIMARY KEY, v) WITHOUT ROWID"}
+    db = new_store("")
+    for name, definition in tables.items():
+        db.executescript(f"CREATE TABLE {name}{definition}; {numbers(6000)} INSERT INTO {name} SELECT 2 * n, hex(randomblob(450)) FROM s")
+    start, expected = value(db, "SELECT maniac_head()"), []
+    db.execute("BEGIN")
+    for name in tables:
+        old = dict(db.execute(f"SELECT k, v FROM {name}"))
+        db.execute(f"UPDATE {name} SET v = v || 'u' WHERE k % 10 = 0")
+        db.execute(f"REPLACE INTO {name} SELECT k, iif(k % 10 = 2, v, v || 'r') FROM {name} WHERE k % 10 IN (2, 4) ORDER BY v")
+        db.execute(f"UPDATE {name} SET k = k + 1 WHERE k % 10 = 6")
+        db.execute(f"DELETE FROM {name} WHERE k % 20 = 8")
+        new = dict(db.execute(f"SELECT k, v FROM {name}"))
+        expected += [(name, k, old[k], None) for k in old if k not in new]
+        expected += [(name, k, old[k], v) for k, v in new.items() if old.get(k, v) != v]
+        expected += [(name, k, None, v) for k, v in new.items() if k not in old]
+        if name == "b":
+            db.execute("INSERT INTO b VALUES (NULL, 'no key')")
+            expected.append((name, None, None, "no key"))
+    db.execute("COMMIT")
+    assert value(db, "SELECT pages FROM maniac_log WHERE version > ?", start) > 4096, "the log has the changeset"
+    assert last_entry(db) == ("transaction", '{"a":5400,"b":5401,"c":5400}', len(expected))
+    for function in ("maniac_changes", "maniac_diff"):
+        sql = f"SELECT table_name, key ->> 'k', old ->> 'v', new ->> 'v' FROM {function}({start})"
+        assert db.execute(sql).fetchall() == expected, function
+        assert db.execute(f"{sql} WHERE table_name = 'b'").fetchall() == [row for row in expected if row[0] == "b"], function
+    columns = "value ->> '$.source.table', key ->> 'k', value ->> '$.before.v', value ->> '$.after.v'"
+    assert db.execute(f"SELECT {columns} FROM maniac_events({start}) WHERE op IN ('c', 'u', 'd')").fetchall() == expected
+
+
+def anonymous_bytes():
+    ctypes.CDLL(None).malloc_trim(0)
+    with open("/proc/self/status") as status:
+        return next(int(line.split()[1]) * 1024 for line in status if line.startswith("RssAnon"))
+
+
+def memory_is_less_than_a_transaction():
+    fill = f"{numbers(20_000)} INSERT INTO t(v) SELECT printf('%.2000c', 'x') FROM s"
+    db = new_store(f"BEGIN; CREATE TABLE t(id INTEGER PRIMARY KEY, v); {fill}; COMMIT")
+    assert last_entry(db) == ("schema", None, None)
+    start = value(db, "SELECT maniac_head()")
+    db.execute("UPDATE t SET v = upper(v)")
+    assert last_entry(db) == ("transaction", None, None)
+    for function in ("maniac_changes", "maniac_diff", "maniac_events"):
+        before, rows = anonymous_bytes(), db.execute(f"SELECT 1 FROM {function}({start}) WHERE op IN ('UPDATE', 'u')")
+        assert len(rows.fetchmany(10_000)) == 10_000
+        assert anonymous_bytes() - before < 30e6, f"{function} holds much of a changeset of 80 MB"
+        assert len(rows.fetchall()) == 10_000
+    db.execute("DELETE FROM t WHERE id < 3")
+    assert last_entry(db) == ("transaction", '{"t":2}', 2)
+
+
+def write_vector(db, offset):
+    with db.blobopen("chunks", "vectors", 1) as blob:
+        blob.seek(offset)
+        blob.write(b"\1")
+
+
+def blobs_are_counted_and_abbreviated():
+    db = new_store("CREATE TABLE chunks(k PRIMARY KEY, vectors); INSERT INTO chunks VALUES (1, zeroblob(100000)), (2, zeroblob(100000))")
+    assert last_entry(db)[2] == 2
+    for offset in (0, 50_000, 99_999):
+        write_vector(db, offset)
+        assert last_entry(db) == ("transaction", '{"chunks":1}', 1)
+    before = value(db, "SELECT maniac_head()") - 1
+    text = maniac("diff", STORE, before)
+    assert len(text) < 1000 and text.count("... (100000 bytes)") == 2, text
+    assert len(maniac_json("diff", STORE, before)[0]["new"]["vectors"]) == 200_003
+    db.execute("REPLACE INTO chunks SELECT * FROM chunks")
+    assert last_entry(db) == ("transaction", "{}", 0)
+    db.execute("INSERT INTO chunks VALUES (3, ?)", ['é"' * 150])
+    assert json.dumps('é"' * 30, ensure_ascii=False) + "... (300 characters)}" in maniac("diff", STORE, before)
+
+
+def a_mirror_skips_omitted_values():
+    db = new_store("CREATE TABLE notes(id INTEGER PRIMARY KEY, v); CREATE TABLE chunks(vectors); INSERT INTO chunks VALUES (zeroblob(100000))")
+    mirror = duckdb(f"CALL maniac_attach('{STORE}', schema := 'm', tables := ['note*'])")
+    for n in range(1, 6):
+        db.executescript("BEGIN; INSERT INTO notes(v) VALUES (hex(zeroblob(50000)))")
+        write_vector(db, n * 10_000)
+        db.execute("COMMIT")
+    assert mirror("CALL maniac_wait('m'); SELECT count(*), sum(length(v)) FROM m.notes")[-1] == "5,500000"
+    mirror("CALL maniac_pause('m')")
+    write_vector(db, 0)
+    db.executescript("ALTER TABLE chunks RENAME TO notes2; INSERT INTO notes2 VALUES (zeroblob(100000))")
+    assert mirror("CALL maniac_resume('m'); CALL maniac_wait('m'); SELECT count(*) FROM m.notes2")[-1] == "2"
+
+
+run_case(globals())

@@ -1,0 +1,13 @@
+//! Reading large transactions and large values. The cases are in `hosts/large_changes.py`.
+
+use maniac_sql_tests::python::run_cases;
+
+#[test]
+fn large_transactions_are_read_in_pieces() {
+    run_cases("large_changes.py", &["pieces_have_every_change_in_order", "memory_is_less_than_a_transaction"]);
+}
+
+#[test]
+fn large_values_are_read_only_where_needed() {
+    run_cases("large_changes.py", &["blobs_are_counted_and_abbreviated", "a_mirror_skips_omitted_values"]);
+}
