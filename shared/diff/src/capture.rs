@@ -95,7 +95,7 @@ impl Tracker {
         self.capture_for(old, new, dirty, Some(&mut |pages| Ok(filter(pages.table, pages.extent()?))), None, None)
     }
 
-    /// Compares like [`Tracker::capture`], but keeps only the positions of the changed rows. Returns
+    /// Compares like [`Tracker::capture`], but keeps only the positions of changed rows. Returns
     /// the changeset of `sqlite_schema`, and the rows of the tables that `filter` does not reject.
     ///
     /// # Errors

@@ -139,7 +139,7 @@ impl<'s> ReferencedRows<'_, 's> {
         Ok(count + count_changes(&others))
     }
 
-    /// Returns true if two cells are equal, and their overflow pages hold only a blob outside the key.
+    /// Returns true if two cells are equal, and only a blob outside the key overflows.
     fn only_blob_may_differ(&self, old: &Cell<'_>, new: &Cell<'_>) -> bool {
         (old.len, old.local) == (new.len, new.local)
             && trailing_blob(new.local).is_some_and(|(field, len)| {
