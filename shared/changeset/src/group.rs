@@ -22,7 +22,6 @@ struct Entry {
     new: Vec<u8>,
 }
 
-#[derive(Default)]
 struct TableGroup {
     name: String,
     key: Vec<u8>,
@@ -74,7 +73,8 @@ impl Group {
         self.tables.push(TableGroup {
             name: header.name.to_string(),
             key: header.key.to_vec(),
-            ..TableGroup::default()
+            entries: Vec::new(),
+            by_key: HashMap::new(),
         });
         Ok(self.tables.len() - 1)
     }

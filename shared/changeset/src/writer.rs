@@ -22,6 +22,11 @@ impl Writer {
         std::mem::take(&mut self.out)
     }
 
+    /// Returns the number of buffered bytes.
+    pub fn len(&self) -> usize {
+        self.out.len()
+    }
+
     /// Returns true if no bytes are buffered.
     pub fn is_empty(&self) -> bool {
         self.out.is_empty()

@@ -11,7 +11,7 @@ use crate::followed_file::effective_compression;
 use crate::snapshot::Snapshot;
 use crate::store::Store;
 
-pub(crate) const MAX_SAMPLE_BYTES: usize = 8 << 20;
+pub(crate) const MAX_SAMPLE_BYTES: usize = 2 << 20;
 /// The dictionary is retrained when the database has grown by this factor.
 const RETRAIN_GROWTH: u32 = 8;
 

@@ -198,7 +198,7 @@ impl Transaction {
 
     /// Trains a dictionary on the pages in memory.
     fn train(&self) -> Option<Dictionary> {
-        let step = 1 + 2 * self.pages.len() * self.page_size as usize / MAX_SAMPLE_BYTES;
+        let step = 1 + self.pages.len() * self.page_size as usize / MAX_SAMPLE_BYTES;
         let samples: Vec<_> = self.pages.keys().step_by(step).filter_map(|no| self.shared(*no)).collect();
         Dictionary::train(&samples.concat(), self.page_size as usize, self.page_count)
     }
