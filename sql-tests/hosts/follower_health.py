@@ -110,7 +110,7 @@ def a_first_copy_that_does_not_fit():
         read_log_until(process, "following is paused")
     try:
         assert "paused" in maniac("status", "app.db", code=3)
-        subprocess.run(["mount", "-o", "remount,size=400m", "."], check=True)
+        subprocess.run(["mount", "--options-mode=ignore", "-o", "remount,size=400m", "."], check=True)
         read_log_until(process, "recovered")
         assert query("SELECT maniac_wait_remote(NULL, '2 minutes')") == 1
         assert_equal_to_file()
