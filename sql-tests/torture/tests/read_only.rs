@@ -17,7 +17,7 @@ const READONLY: i32 = 8;
 fn wrappers(store: &Path) -> Vec<(&'static str, Vec<String>)> {
     let path = store.display();
     let mount = format!("mount --bind {path} {path} && mount -o remount,bind,ro {path} && exec \"$@\"");
-    let mount = ["unshare", "-m", "sh", "-c", &mount, "sh"].map(String::from).to_vec();
+    let mount = ["unshare", "-rm", "sh", "-c", &mount, "sh"].map(String::from).to_vec();
     let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"].map(String::from).to_vec();
     let works = |wrapper: &[String], unless: &str| {
         let mut command = Command::new(&wrapper[0]);
@@ -67,7 +67,7 @@ fn reads_only(host: &mut Host, uri: &str, rows: u32, what: &str) {
 }
 
 #[test]
-fn a_reader_follows_a_live_writer() {
+fn a_reader_follows_a_live_writer_in_a_namespace() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = store(directory.path());
     let mut rows = 3;
@@ -97,7 +97,7 @@ fn a_reader_follows_a_live_writer() {
 }
 
 #[test]
-fn a_reader_needs_no_writer() {
+fn a_reader_needs_no_writer_in_a_namespace() {
     let directory = tempfile::tempdir().unwrap();
     drop(store(directory.path()));
     let head = directory.path().join("shop.maniac/HEAD");
@@ -120,7 +120,7 @@ fn a_reader_needs_no_writer() {
 /// What a writer has promised in `HEAD` holds where and while it was running. A reader that finds
 /// none reads the log.
 #[test]
-fn a_reader_without_a_head_file_follows_later_writers() {
+fn a_reader_without_a_head_file_follows_later_writers_in_a_namespace() {
     let directory = tempfile::tempdir().unwrap();
     drop(store(directory.path()));
     let copied = directory.path().join("copy");
