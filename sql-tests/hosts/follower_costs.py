@@ -212,6 +212,8 @@ def an_interrupted_first_copy():
             assert "resync" not in kinds() and not list(pathlib.Path(STORE).glob("chunks/*.bulk"))
             maniac("gc", STORE)
             assert size("chunks") < os.path.getsize("app.db"), (fault, number)
+            for command in "export", "restore":
+                assert "no transaction" in maniac(command, STORE, "empty.db", "--at", 1, code=4)
             shutil.rmtree(STORE)
             if code == 0:
                 assert number > 7

@@ -28,8 +28,11 @@ pub fn reset(context: &Context, args: &Reset) -> Result {
 
 /// Prints the summary of a merge, or its conflicts.
 pub fn report(context: &Context, session: &Session, done: &str, is_dry_run: bool, outcome: Result<Value>) -> Result {
-    let advice = "nothing was merged. Change these rows, or choose a side with --on-conflict ours or theirs";
-    let summary = outcome.or_else(|failure| list_conflicts(context, session, failure, advice))?;
+    let summary = outcome.or_else(|failure| {
+        // The message names only the policies that would succeed.
+        let advice = failure.message.replace("on_conflict ", "--on-conflict ");
+        list_conflicts(context, session, failure, &advice)
+    })?;
     let [version, rows, conflicts] = ["version", "rows", "conflicts"].map(|name| &summary[name]);
     let mut text = match rows {
         Value::Null => format!("{done}: version {version}, fast-forward."),

@@ -13,7 +13,7 @@ use sqlite_maniac::default_store;
 use crate::args::{Restore, Selection};
 use crate::context::{Context, Session, is_url, utf8};
 use crate::failure::{Failure, Result, at_path};
-use crate::transfer::options_text;
+use crate::transfer::{committed_version, options_text};
 
 pub fn run(context: &Context, args: &Restore) -> Result {
     let target = args.target.display();
@@ -69,7 +69,7 @@ fn restore_file(context: &Context, args: &Restore) -> Result<Value> {
         false => (context.locate(args.source.as_ref())?, args.at.clone()),
     };
     let source = Session::for_copying(&source, &Selection { branch: None, at })?;
-    let version = source.value("SELECT maniac_head()", [])?;
+    let version = committed_version(&source, &args.source)?;
     source.value("SELECT maniac_export(?)", [utf8(&file)?])?;
     drop(source);
 

@@ -29,8 +29,22 @@ pub fn import(context: &Context, args: &Import) -> Result {
         .done(&format!("Imported {} as version {version}.", args.file.display()), &json!({"version": version}))
 }
 
+/// Returns the version that a session reads. Fails before the first transaction, because an empty
+/// file would pass for a copy of the database.
+pub fn committed_version(session: &Session, source: &str) -> Result<Value> {
+    let message = format!(
+        "{source} has no transaction up to this version. The first copy of a large file is version 2: \
+         choose a later version, or wait for the first backup to finish"
+    );
+    let version = session.value("SELECT maniac_head()", [])?;
+    if version == 0 { Err(Failure::new(Kind::NotFound, message)) } else { Ok(version) }
+}
+
 pub fn export(context: &Context, args: &Export) -> Result {
     let source = Session::for_copying(&context.locate_current(&args.store)?, &args.selection)?;
+    if args.selection.at.is_some() {
+        committed_version(&source, utf8(&args.store)?)?;
+    }
     let bytes = source.value("SELECT maniac_export(?)", [utf8(&args.file)?])?;
     context.output.done(&format!("Wrote {bytes} bytes to {}.", args.file.display()), &json!({"bytes": bytes}))
 }
