@@ -211,17 +211,18 @@ def follow_plain_file(writer, analyst):
     rows = number(application, "SELECT count(*) FROM flights;")
     with step(f"CALL maniac_attach('app.db'): a store and a mirror of {rows:,} rows"):
         analyst.run("CALL maniac_attach('app.db');")
+    before = str(number(analyst, "SELECT max(version) FROM maniac_log('app.db');"))
     mistake = "DELETE FROM flights WHERE carrier = 'HA';"
     say(f"   sqlite3 without any extension> {mistake}")
     committed = commit(application, mistake)
     delay = seconds_until(analyst, committed, "SELECT count(*) FROM app.flights WHERE carrier = 'HA';", 0)
     say(f"   DuckDB showed it {delay * 1000:.0f} ms after the commit, and the history still has the rows:")
-    for arguments in ["log", "app.db", "-n", "1"], ["sql", "app.db", "--at", "1", "SELECT count(*) FROM flights"]:
+    for arguments in ["log", "app.db", "-n", "1"], ["sql", "app.db", "--at", before, "SELECT count(*) FROM flights"]:
         say(f"   $ maniac {shlex.join(arguments)}")
         printed = subprocess.run([ROOT / "dist/bin/maniac", *arguments], cwd=PLACE, check=True, stdout=subprocess.PIPE, text=True).stdout
         indented(printed)
     if printed.split()[-1] != str(rows):
-        raise Failed(f"version 1 does not have the file's {rows} rows")
+        raise Failed(f"version {before} does not have the file's {rows} rows")
     application.close()
 
 
