@@ -8,7 +8,8 @@ use maniac_base::{PageNo, checksum};
 use crate::CHUNK;
 use crate::address::PackAddress;
 use crate::chunk::{Slot, Slots};
-use crate::compression::Compression;
+use crate::codec::{Encoder, Form, encode_all};
+use crate::compression::{Compression, Method};
 use crate::dictionary::Dictionary;
 use crate::error::ChunkError;
 use crate::items::Items;
@@ -18,6 +19,10 @@ use crate::writer::Writer;
 
 /// A pack grows to this fraction of all earlier ones, so that their number stays small.
 const GROWTH_DIVISOR: u64 = 8;
+/// Pages are compressed in batches of this fraction of the smallest pack.
+const BATCH_DIVISOR: u64 = 32;
+/// One thread reads the pages, so more threads than this would mostly wait.
+const MAX_THREADS: usize = 4;
 
 /// The written pages of one chunk.
 struct Written {
@@ -42,6 +47,9 @@ pub struct BulkPages {
     min_pack_bytes: u64,
     finished_bytes: u64,
     chunks: BTreeMap<u32, Written>,
+    /// The pages that await compression. They are not in `chunks`.
+    batch: BTreeMap<PageNo, Vec<u8>>,
+    encoders: Vec<Encoder>,
 }
 
 /// Returns the chunk of a page, and its index in that chunk.
@@ -89,6 +97,7 @@ impl BulkPages {
         min_pack_bytes: u64,
     ) -> Result<BulkPages, ChunkError> {
         let (first, chunks) = (numbers.start, BTreeMap::new());
+        let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_THREADS));
         let mut pages = BulkPages {
             packs,
             writer: None,
@@ -98,6 +107,8 @@ impl BulkPages {
             min_pack_bytes,
             finished_bytes: 0,
             chunks,
+            batch: BTreeMap::new(),
+            encoders: (0..threads).map(|_| Encoder::new(compression, dictionary)).collect(),
         };
         if let Some(dictionary) = dictionary {
             Writer::write_dictionary(&pages.packs, first, dictionary)?;
@@ -133,6 +144,31 @@ impl BulkPages {
     /// # Errors
     /// `Io` if a file cannot be written, or the set is finished. If pages were lost, later calls fail too.
     pub fn write(&mut self, no: PageNo, page: &[u8]) -> Result<(), ChunkError> {
+        if self.compression.method == Method::None || self.writer.is_none() {
+            return self.append(no, page, None);
+        }
+        if (self.batch.len() * page.len()) as u64 >= self.min_pack_bytes / BATCH_DIVISOR {
+            self.append_batch()?;
+        }
+        self.batch.insert(no, page.to_vec());
+        Ok(())
+    }
+
+    /// After an error, the remaining pages are still in the batch.
+    fn append_batch(&mut self) -> Result<(), ChunkError> {
+        let pages = Vec::from_iter(self.batch.values().map(Vec::as_slice));
+        for compressed in encode_all(&mut self.encoders, &pages) {
+            let (no, page) = self.batch.pop_first().expect("a result for each page");
+            if let Err(error) = self.append(no, &page, compressed.as_deref()) {
+                self.remove(no);
+                self.batch.insert(no, page);
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, no: PageNo, page: &[u8], compressed: Option<&[u8]>) -> Result<(), ChunkError> {
         let max_bytes = self.min_pack_bytes.max(self.finished_bytes / GROWTH_DIVISOR);
         if let Some(full) = self.writer.as_ref().filter(|writer| writer.length() >= max_bytes && self.numbers.len() > 1)
         {
@@ -141,7 +177,8 @@ impl BulkPages {
             self.begin_pack(dictionary)?;
         }
         let Some(writer) = &mut self.writer else { return Err(self.lost()) };
-        let (slot, (chunk, index)) = (writer.append_page(page, checksum(page))?, position(no));
+        let (form, stored) = compressed.map_or((Form::Plain, page), |stored| (writer.encoder.form(), stored));
+        let (slot, (chunk, index)) = (writer.append_encoded(form, stored, checksum(page))?, position(no));
         let written =
             self.chunks.entry(chunk).or_insert(Written { pages: 0, record: PackAddress::NULL, slots: Vec::new() });
         written.pages |= 1 << index;
@@ -160,6 +197,7 @@ impl BulkPages {
     pub fn page(&self, no: PageNo) -> Result<Option<Vec<u8>>, ChunkError> {
         let (chunk, index) = position(no);
         match (self.chunks.get(&chunk), &self.writer) {
+            _ if let Some(page) = self.batch.get(&no) => Ok(Some(page.clone())),
             (None, _) => Ok(None),
             (Some(written), Some(writer)) => written.read(writer, index),
             (Some(written), None) if self.is_finished => written.read(&self.packs, index),
@@ -170,26 +208,29 @@ impl BulkPages {
     /// Returns true if the page is in the set.
     pub fn contains(&self, no: PageNo) -> bool {
         let (chunk, index) = position(no);
-        self.chunks.get(&chunk).is_some_and(|written| written.pages >> index & 1 == 1)
+        self.batch.contains_key(&no) || self.chunks.get(&chunk).is_some_and(|written| written.pages >> index & 1 == 1)
     }
 
-    /// Returns the numbers of the pages in ascending order.
+    /// Returns the numbers of the pages, in any order.
     pub fn numbers(&self) -> impl Iterator<Item = PageNo> {
-        self.chunks.iter().flat_map(|(chunk, written)| {
+        let written = self.chunks.iter().flat_map(|(chunk, written)| {
             (0..CHUNK)
                 .filter(|index| written.pages >> index & 1 == 1)
                 .map(move |index| PageNo(chunk * CHUNK + index + 1))
-        })
+        });
+        written.chain(self.batch.keys().copied())
     }
 
     /// Removes a page. Its bytes stay in the pack until that is compacted.
     pub fn remove(&mut self, no: PageNo) {
         let (chunk, index) = position(no);
+        self.batch.remove(&no);
         self.chunks.entry(chunk).and_modify(|written| written.retain(!(1 << index)));
     }
 
     /// Removes the pages after number `pages`.
     pub fn truncate(&mut self, pages: u32) {
+        self.batch.retain(|no, _| no.0 <= pages);
         self.chunks.split_off(&pages.div_ceil(CHUNK));
         self.chunks.entry(pages / CHUNK).and_modify(|written| written.retain((1 << (pages % CHUNK)) - 1));
     }
@@ -214,6 +255,7 @@ impl BulkPages {
     /// # Errors
     /// `Io` if a file cannot be written. The pages are then lost.
     pub fn finish(&mut self) -> Result<(), ChunkError> {
+        self.append_batch()?;
         self.finish_pack()?;
         self.is_finished = true;
         Ok(())

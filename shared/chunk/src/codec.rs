@@ -1,6 +1,8 @@
 //! Compresses and decompresses single pages.
 
 use std::cell::RefCell;
+use std::sync::{Mutex, PoisonError};
+use std::thread;
 
 use lz4::block::CompressionMode;
 use zstd_safe::{CCtx, CParameter, DCtx};
@@ -100,6 +102,30 @@ impl Encoder {
             _ => (Form::Plain, page),
         }
     }
+}
+
+/// Compresses pages with a thread for each of `encoders`, of which there must be one. A result is
+/// `None` if the page stays uncompressed.
+pub fn encode_all(encoders: &mut [Encoder], pages: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
+    const PAGES_PER_TASK: usize = 32;
+    let mut encoded = vec![None; pages.len()];
+    let tasks = Mutex::new(pages.chunks(PAGES_PER_TASK).zip(encoded.chunks_mut(PAGES_PER_TASK)));
+    let next_task = || tasks.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let work = |encoder: &mut Encoder| {
+        for (page, out) in std::iter::from_fn(next_task).flat_map(|(pages, out)| pages.iter().zip(out)) {
+            let (form, stored) = encoder.encode(page);
+            *out = (form != Form::Plain).then(|| stored.to_vec());
+        }
+    };
+    let (own, others) = encoders.split_first_mut().expect("an encoder");
+    thread::scope(|scope| {
+        for encoder in others.iter_mut().take(pages.len() / PAGES_PER_TASK) {
+            // If a thread cannot start, the others do its work.
+            let _ = thread::Builder::new().name("maniac-compress".into()).spawn_scoped(scope, || work(encoder));
+        }
+        work(own);
+    });
+    encoded
 }
 
 thread_local! {

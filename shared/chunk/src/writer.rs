@@ -236,10 +236,15 @@ impl Writer {
     pub(crate) fn append_page(&mut self, page: &[u8], checksum: u64) -> Result<Slot, ChunkError> {
         let mut encoder = std::mem::take(&mut self.encoder);
         let (form, stored) = encoder.encode(page);
-        let (address, bytes) = (self.append_stored_page(stored), stored.len() as u32);
+        let slot = self.append_encoded(form, stored, checksum);
         self.encoder = encoder;
+        slot
+    }
+
+    pub(crate) fn append_encoded(&mut self, form: Form, stored: &[u8], checksum: u64) -> Result<Slot, ChunkError> {
+        let (address, bytes) = (self.append_stored_page(stored)?, stored.len() as u32);
         let dictionary = if form == Form::Zstd { self.dictionary } else { 0 };
-        Ok(Slot { address: address?, checksum, bytes, form, dictionary })
+        Ok(Slot { address, checksum, bytes, form, dictionary })
     }
 
     pub(crate) fn append_stored_page(&mut self, stored: &[u8]) -> Result<PackAddress, ChunkError> {
