@@ -74,6 +74,38 @@ def memory_is_less_than_a_transaction():
     assert last_entry(db) == ("transaction", '{"t":2}', 2)
 
 
+def peak_growth(db, sql):
+    """Runs a statement, and returns how much the process had grown when it began to write rows."""
+    before, peaks = anonymous_bytes(), []
+    db.set_trace_callback(lambda text: not peaks and "UPDATE" in text and peaks.append(anonymous_bytes()))
+    db.execute(sql).fetchall()
+    db.set_trace_callback(None)
+    return peaks[0] - before
+
+
+def merges_spill_their_changes(options=""):
+    """The first and the last row swap a unique value, so a deferred change outlives its piece."""
+    db = connect(f"{STORE}?vfs=maniac{options}")
+    db.executescript(f"""PRAGMA synchronous = OFF; CREATE TABLE t(id INTEGER PRIMARY KEY, u UNIQUE, w, v);
+        {numbers(10_000)} INSERT INTO t SELECT n, n, 0, printf('%.3000c', 'x') || n FROM s; SELECT maniac_branch_create('side')""")
+    connect(f"{STORE}?vfs=maniac&branch=side{options}").executescript("""BEGIN; UPDATE t SET v = upper(v);
+        UPDATE t SET u = 0 WHERE id = 1; UPDATE t SET u = 1 WHERE id = 10000; UPDATE t SET u = 10000 WHERE id = 1; COMMIT""")
+    db.executescript("UPDATE t SET w = 1 WHERE id % 1000 = 5; UPDATE t SET v = 'ours' WHERE id = 7000")
+    before = db.execute("SELECT * FROM t").fetchall()
+    assert peak_growth(db, "SELECT maniac_merge('side', 'theirs')") < 40e6, "the merge holds a changeset of 60 MB"
+    assert db.execute("SELECT key FROM maniac_conflicts").fetchall() == [('{"id":7000}',)]
+    swapped = {1: 10_000, 10_000: 1}
+    assert db.execute("SELECT * FROM t").fetchall() == [(n, swapped.get(u, u), w, "X" * 3000 + str(n)) for n, u, w, _ in before]
+    assert peak_growth(db, "SELECT maniac_revert(maniac_head())") < 40e6, "the revert holds a changeset of 60 MB"
+    assert db.execute("SELECT * FROM t").fetchall() == before
+
+
+def encrypted_merges_spill_their_changes():
+    with open("key", "w") as key:
+        key.write("ab" * 32)
+    merges_spill_their_changes("&keyfile=key")
+
+
 def write_vector(db, offset):
     with db.blobopen("chunks", "vectors", 1) as blob:
         blob.seek(offset)

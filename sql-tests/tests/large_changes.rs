@@ -11,3 +11,8 @@ fn large_transactions_are_read_in_pieces() {
 fn large_values_are_read_only_where_needed() {
     run_cases("large_changes.py", &["blobs_are_counted_and_abbreviated", "a_mirror_skips_omitted_values"]);
 }
+
+#[test]
+fn large_merges_and_reverts_use_spill_files() {
+    run_cases("large_changes.py", &["merges_spill_their_changes", "encrypted_merges_spill_their_changes"]);
+}

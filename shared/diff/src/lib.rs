@@ -46,5 +46,5 @@ pub use references::{RowReferences, referenced_tables};
 pub use resolve::{count_references, resolve_filtered, resolve_references};
 pub use row_list::RowList;
 pub use schema_match::{TableMatch, match_changed, match_tables};
-pub use snapshots::{TableDiff, TableFilter, diff, table_changes, whole_table, whole_tables};
+pub use snapshots::{TableDiff, TableFilter, diff, list_table, whole_table};
 pub use tracker::{Captured, Tracker, TrackerUpdate};

@@ -10,6 +10,7 @@ use crate::extent::{Extent, Side};
 use crate::overflow::Chains;
 use crate::page_map::{MapDelta, PageMap};
 use crate::row_diff::{RowDiffer, TableShape};
+use crate::row_list::RowList;
 use crate::schema_match::{TableMatch, match_tables};
 use crate::table_pages::{TablePages, TableVisitor};
 use crate::touched::Touched;
@@ -47,44 +48,39 @@ pub fn diff(old: &dyn PageSource, new: &dyn PageSource, sink: Sink<'_>) -> Resul
     diff_all((old.as_ref(), &old_schema), (new.as_ref(), &new_schema), Selection::Changeset, None, sink)
 }
 
-/// Returns all rows of the selected tables as a changeset of inserts.
-///
-/// # Errors
-/// Fails if a page cannot be read or is malformed, or a table definition is invalid.
-pub fn whole_tables(source: &dyn PageSource, filter: &dyn Fn(&Table) -> bool) -> Result<Vec<u8>, DiffError> {
-    let Some(db) = Database::open(source).map_err(DiffError::New)? else { return Ok(Vec::new()) };
-    whole(&db, &Schema::read_from(&db).map_err(DiffError::New)?, filter)
-}
-
 /// Returns all rows of one table as a changeset of inserts.
 ///
 /// # Errors
 /// Fails if a page cannot be read or is malformed.
 pub fn whole_table(source: &dyn PageSource, table: &Arc<Table>) -> Result<Vec<u8>, DiffError> {
     let Some(db) = Database::open(source).map_err(DiffError::New)? else { return Ok(Vec::new()) };
-    whole(&db, &Schema { rows: Vec::new(), tables: vec![table.clone()] }, &|_| true)
+    let mut changeset = Vec::new();
+    if table.root.0 != 0 {
+        let pair = TableMatch { old: None, new: Some(table.clone()), columns: vec![None; table.columns.len()] };
+        rows_of_pair(&pair, table, Selection::Changeset, (None, Some(&db)), &mut None, &mut changeset)?;
+    }
+    Ok(changeset)
 }
 
-/// Returns the changes to one table, using a match that the caller supplies.
+/// Lists the changed rows of one table, using a match that the caller supplies.
 ///
 /// # Errors
 /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt.
-pub fn table_changes(old: &dyn PageSource, new: &dyn PageSource, pair: &TableMatch) -> Result<Vec<u8>, DiffError> {
+pub fn list_table(old: &dyn PageSource, new: &dyn PageSource, pair: &TableMatch) -> Result<RowList, DiffError> {
     let (old, new) = (Database::open(old).map_err(DiffError::Old)?, Database::open(new).map_err(DiffError::New)?);
-    let mut changeset = Vec::new();
+    let mut rows = RowList::default();
     if let Some(table) = &pair.new {
-        rows_of_pair(pair, table, Selection::Changeset, (old.as_ref(), new.as_ref()), &mut None, &mut changeset)?;
+        let list: TableVisitor<'_> = &mut |pages| rows.add(pages).map(|()| false);
+        rows_of_pair(
+            pair,
+            table,
+            Selection::Changeset,
+            (old.as_ref(), new.as_ref()),
+            &mut Some(list),
+            &mut Vec::new(),
+        )?;
     }
-    Ok(changeset)
-}
-
-fn whole(db: &Database<'_>, schema: &Schema, filter: &dyn Fn(&Table) -> bool) -> Result<Vec<u8>, DiffError> {
-    let mut changeset = Vec::new();
-    for pair in match_tables(&Schema::default(), schema) {
-        let Some(table) = pair.new.as_ref().filter(|table| table.root.0 != 0 && filter(table)) else { continue };
-        rows_of_pair(&pair, table, Selection::Changeset, (None, Some(db)), &mut None, &mut changeset)?;
-    }
-    Ok(changeset)
+    Ok(rows)
 }
 
 /// Appends the changes to one table, unless the filter rejects it.

@@ -42,6 +42,9 @@ pub fn difference(from: &Snapshot, to: &Snapshot) -> Result<Difference, HistoryE
 }
 
 /// Returns the [`difference`]: the changeset of `sqlite_schema`, and that of the rows in pieces.
+///
+/// # Errors
+/// Fails like [`difference`].
 pub fn difference_in_pieces(from: &Snapshot, to: &Snapshot) -> Result<(Vec<u8>, Pieces), HistoryError> {
     if let Some(Difference { schema, changeset }) = logged(from, to) {
         return Ok((schema, Pieces::Whole(changeset)));

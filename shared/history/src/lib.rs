@@ -23,12 +23,13 @@ mod span;
 
 pub use changeset::changeset;
 pub use coalesce::{Backlog, CoalesceFilter};
-pub use difference::{difference, difference_rows, sound_difference};
+pub use difference::{difference, difference_in_pieces, difference_rows, sound_difference};
 pub use entries::{Entries, entries};
 pub use error::HistoryError;
 pub use follow::{Follower, SchemaChange, Stream};
 pub use gaps::unreadable_reason;
 pub use maniac_base::JsonObject;
 pub use maniac_sqlite_format::{Encoding, Schema, SchemaRow};
+pub use pieces::Pieces;
 pub use rows::{TableRow, TableRows, columns, each_row, row};
 pub use schemas::{schema_of, sound_schema_of};

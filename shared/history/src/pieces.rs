@@ -20,7 +20,7 @@ pub enum Pieces {
 }
 
 impl Pieces {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         match self {
             Pieces::Whole(changeset) => changeset.is_empty(),
             Pieces::Listed(rows, _) => rows.counts().next().is_none(),

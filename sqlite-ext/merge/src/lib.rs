@@ -14,12 +14,14 @@ mod apply;
 mod conflict;
 mod error;
 mod fast_forward;
+mod key_filter;
 mod merge;
 mod options;
 mod outcome;
 mod planner;
 mod pull;
 mod review;
+mod spool;
 
 pub use apply::changeset::apply;
 pub use conflict::{Conflict, Kind, Policy, Resolution};

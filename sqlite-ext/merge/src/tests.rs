@@ -7,6 +7,7 @@ use maniac_system_sqlite::{database, rows};
 use crate::Policy::{Abort, Ours, Theirs};
 use crate::apply::engine::Engine;
 use crate::apply::foreign_keys::Violations;
+use crate::spool::Spool;
 use crate::{Applied, Conflict, Kind, Merged, Options};
 
 #[test]
@@ -85,7 +86,7 @@ fn a_policy_decides_each_change_on_a_plain_database() {
         let db = database(
             "CREATE TABLE t(id INTEGER PRIMARY KEY, a UNIQUE CHECK (a > 0)); INSERT INTO t VALUES (1, 10), (2, 20)",
         );
-        let changeset = changeset(changes);
+        let changeset = Spool::in_memory(&changeset(changes)).unwrap();
         let mut engine = Engine::new(&db, "main", policy);
         engine.run(&changeset).unwrap();
         let found = engine.conflicts.iter().map(|one| format!("{} {}", one.kind.name(), one.resolution.name()));

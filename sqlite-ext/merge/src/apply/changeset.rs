@@ -11,7 +11,6 @@ use super::virtual_tables;
 use crate::conflict::Policy;
 use crate::error::Result;
 use crate::outcome::Applied;
-use crate::planner::tables_of;
 
 /// Applies a changeset atomically to the database named `schema`, which need not be a store.
 ///
@@ -27,8 +26,8 @@ pub fn apply(db: &Connection, vfs: &dyn Vfs, schema: &str, changeset: &[u8], pol
     atomic.hide_temp_triggers()?;
     let translated = virtual_tables::translate(db, schema, changeset)?;
     let indexes = virtual_tables::RawIndexes::before(db, schema, &translated);
-    let changeset = &translated.changeset[..];
-    let tables = Vec::from_iter(tables_of(changeset)?);
+    let changeset = &translated.changeset;
+    let tables = Vec::from_iter(changeset.tables());
     let dangling = || Violations::find(db, schema, &tables);
     let earlier = if guard.foreign_keys() { dangling()? } else { Default::default() };
     let mut engine = Engine::new(db, schema, policy);

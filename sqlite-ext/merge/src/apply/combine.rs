@@ -1,71 +1,91 @@
 //! Combines the changesets of a merge plan into one, in the order in which it is applied.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 
-use maniac_changeset::{ChangesetError, Group, Item, Op, Reader};
+use maniac_changeset::{Change, Group, Item, Op, Reader, TableHeader};
+
+use crate::error::Result;
+use crate::key_filter::KeyFilter;
+use crate::spool::Spool;
 
 /// Returns a side's changes, with its conflicting ones if it wins. They are applied together,
 /// because a conflicting row may have to be deleted before another is inserted.
-pub fn combined(changes: &[u8], conflicting: &[u8], wins: bool) -> Result<Vec<u8>, ChangesetError> {
-    let changesets = [changes, if wins { conflicting } else { &[] }];
-    if let Some(sorted) = sorted(changesets)? {
-        return Ok(sorted);
+pub fn combined(changes: &Spool, conflicting: &Spool, wins: bool) -> Result<Spool> {
+    let sources = &[changes, conflicting][..1 + usize::from(wins)];
+    let repeated = repeated_rows(sources)?;
+    if repeated.is_empty() {
+        return sorted(sources);
     }
-    let mut group = Group::new();
-    changesets.into_iter().try_for_each(|changeset| group.add(changeset))?;
-    Ok(group.finish())
+    let (mut all, mut group) = (changes.sibling(), Group::new());
+    for source in sources {
+        group.add(&source.select(&mut |header, change| {
+            let is_repeated = repeated.contains_key(&row_of(header, change));
+            if !is_repeated {
+                all.push(header, change);
+            }
+            is_repeated
+        })?)?;
+    }
+    all.extend(&group.finish())?;
+    sorted(&[&all])
 }
 
-/// Orders the changes as a [`Group`] does, with a fraction of its memory. Returns `None` if a row
-/// may have several changes, or a table has several shapes.
-fn sorted(changesets: [&[u8]; 2]) -> Result<Option<Vec<u8>>, ChangesetError> {
-    let (hasher, mut keys, mut tables) = (RandomState::new(), Vec::new(), HashMap::new());
-    // Adjacent changes with the same table, rank of the operation, and changeset.
+fn row_of(header: &TableHeader<'_>, change: &Change<'_>) -> Vec<u8> {
+    [header.name.as_bytes(), &change.key(header)].join(&0)
+}
+
+/// Returns the rows that have several changes, with the numbers of those.
+fn repeated_rows(sources: &[&Spool]) -> Result<HashMap<Vec<u8>, usize>> {
+    let mut seen = KeyFilter::with_capacity(sources.iter().map(|source| source.rows()).sum());
+    let mut counts = HashMap::new();
+    for source in sources {
+        source.for_each(&mut |header, change| {
+            let row = row_of(&header, &change);
+            counts.extend(seen.insert(&row).then_some((row, 0)));
+        })?;
+    }
+    for source in sources {
+        source.for_each(&mut |header, change| {
+            counts.entry(row_of(&header, &change)).and_modify(|count| *count += 1);
+        })?;
+    }
+    counts.retain(|_, count| *count > 1);
+    Ok(counts)
+}
+
+/// Orders the changes as a [`Group`] does: by table, and then deletes, updates and inserts.
+fn sorted(sources: &[&Spool]) -> Result<Spool> {
+    // Adjacent changes with the same table, rank of the operation, and source.
     let mut runs: Vec<([usize; 3], Range<usize>)> = Vec::new();
-    let mut headers = Vec::new();
-    for (source, changeset) in changesets.into_iter().enumerate() {
-        let (mut reader, mut table, mut start) = (Reader::new(changeset), 0, 0);
+    let (mut headers, mut tables) = (Vec::new(), HashMap::new());
+    for (source, piece) in sources.iter().enumerate().flat_map(|(n, spool)| spool.pieces().map(move |piece| (n, piece)))
+    {
+        let bytes = sources[source].read(piece.clone())?;
+        let (mut reader, mut table, mut start) = (Reader::new(&bytes), 0, 0);
         while let Some(item) = reader.next().transpose()? {
             let range = std::mem::replace(&mut start, reader.offset())..reader.offset();
-            match item {
-                Item::Table(header) => {
-                    table = *tables.entry(header.name.to_ascii_lowercase()).or_insert(headers.len());
-                    if table == headers.len() {
-                        headers.push(header);
-                    } else if headers[table].key != header.key {
-                        return Ok(None);
-                    }
-                }
-                Item::Change(change) => {
-                    keys.push(hasher.hash_one((table, change.key(&headers[table]))));
-                    let rank = match change.op {
-                        Op::Delete => 0,
-                        Op::Update => 1,
-                        Op::Insert => 2,
-                    };
-                    let order = [table, rank, source];
-                    match runs.last_mut() {
-                        Some((known, run)) if *known == order && run.end == range.start => run.end = range.end,
-                        _ => runs.push((order, range)),
-                    }
-                }
+            let Item::Change(change) = item else {
+                table = *tables.entry(bytes[range.clone()].to_vec()).or_insert(headers.len());
+                headers.extend((table == headers.len()).then(|| bytes[range].to_vec()));
+                continue;
+            };
+            let rank = match change.op {
+                Op::Delete => 0,
+                Op::Update => 1,
+                Op::Insert => 2,
+            };
+            let (order, range) = ([table, rank, source], piece.start + range.start..piece.start + range.end);
+            match runs.last_mut() {
+                Some((known, run)) if *known == order && run.end == range.start => run.end = range.end,
+                _ => runs.push((order, range)),
             }
         }
     }
-    keys.sort_unstable();
-    if keys.windows(2).any(|pair| pair[0] == pair[1]) {
-        return Ok(None);
-    }
-    drop(keys);
     runs.sort_by_key(|(order, _)| *order);
-    let (mut sorted, mut current) = (Vec::with_capacity(changesets[0].len() + changesets[1].len()), None);
+    let mut sorted = sources[0].sibling();
     for ([table, _, source], range) in runs {
-        if current.replace(table) != Some(table) {
-            headers[table].write(&mut sorted);
-        }
-        sorted.extend_from_slice(&changesets[source][range]);
+        sorted.extend(&[&headers[table][..], &sources[source].read(range)?].concat())?;
     }
-    Ok(Some(sorted))
+    Ok(sorted)
 }

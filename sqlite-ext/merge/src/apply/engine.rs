@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use maniac_changeset::{Change, Item, Op, Reader, Record, TableHeader};
+use maniac_changeset::{Change, Item, Op, Reader, Record, TableHeader, Writer};
 use maniac_history::row;
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{HostError, is_constraint};
@@ -15,15 +15,16 @@ use rusqlite::Connection;
 use super::table::{RemovedRow, Statements, TargetTable};
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::error::Result;
+use crate::spool::Spool;
 
 pub struct Engine<'c> {
     statements: Statements<'c>,
     schema: &'c str,
     policy: Policy,
-    deferred: Vec<Step<'c>>,
+    deferred: Vec<Deferred>,
     /// Inserts whose key exists in another spelling. A later change of the table may delete that
     /// row.
-    respelled: Vec<Step<'c>>,
+    respelled: Vec<Deferred>,
     pub rows: u64,
     pub conflicts: Vec<Conflict>,
     /// Tables that were rebuilt with other columns. Their old values are not compared, because a
@@ -37,7 +38,6 @@ pub struct Engine<'c> {
 }
 
 /// A change and its target table.
-#[derive(Clone)]
 struct Step<'c> {
     table: Rc<TargetTable>,
     header: TableHeader<'c>,
@@ -46,6 +46,32 @@ struct Step<'c> {
     appends: bool,
     /// The row that was removed to replace it, and the index of that conflict in the list.
     replaced: Option<(RemovedRow, usize)>,
+}
+
+/// A step that outlives its piece of the changeset.
+struct Deferred {
+    table: Rc<TargetTable>,
+    /// The header and the change.
+    changeset: Vec<u8>,
+    appends: bool,
+    replaced: Option<(RemovedRow, usize)>,
+}
+
+impl Deferred {
+    fn new(Step { table, header, change, appends, replaced }: Step<'_>) -> Deferred {
+        let mut writer = Writer::new();
+        writer.table(&header);
+        writer.change(&change);
+        Deferred { table, changeset: writer.take(), appends, replaced }
+    }
+
+    fn step(&self) -> Step<'_> {
+        let mut items = Reader::new(&self.changeset);
+        let (Some(Ok(Item::Table(header))), Some(Ok(Item::Change(change)))) = (items.next(), items.next()) else {
+            unreachable!("both items have been parsed before");
+        };
+        Step { table: self.table.clone(), header, change, appends: self.appends, replaced: self.replaced.clone() }
+    }
 }
 
 impl<'c> Engine<'c> {
@@ -65,16 +91,22 @@ impl<'c> Engine<'c> {
         }
     }
 
-    pub fn run(&mut self, changeset: &'c [u8]) -> Result<()> {
+    pub fn run(&mut self, changeset: &Spool) -> Result<()> {
         self.apply(changeset, false)
     }
 
     /// Inserts rows into keyless tables under new rowids.
-    pub fn append(&mut self, changeset: &'c [u8]) -> Result<()> {
+    pub fn append(&mut self, changeset: &Spool) -> Result<()> {
         self.apply(changeset, true)
     }
 
-    fn apply(&mut self, changeset: &'c [u8], appends: bool) -> Result<()> {
+    fn apply(&mut self, changeset: &Spool, appends: bool) -> Result<()> {
+        changeset.pieces().try_for_each(|piece| self.apply_piece(&changeset.read(piece)?, appends))?;
+        self.insert_respelled()?;
+        Ok(self.retry_deferred()?)
+    }
+
+    fn apply_piece(&mut self, changeset: &[u8], appends: bool) -> Result<()> {
         let mut at = None;
         for item in Reader::new(changeset) {
             match item? {
@@ -91,15 +123,14 @@ impl<'c> Engine<'c> {
                 }
             }
         }
-        self.insert_respelled()?;
-        Ok(self.retry_deferred()?)
+        Ok(())
     }
 
     fn insert_respelled(&mut self) -> Result<()> {
-        Ok(std::mem::take(&mut self.respelled).into_iter().try_for_each(|step| self.step(step, false))?)
+        Ok(std::mem::take(&mut self.respelled).into_iter().try_for_each(|insert| self.step(insert.step(), false))?)
     }
 
-    fn step(&mut self, mut step: Step<'c>, may_defer: bool) -> rusqlite::Result<()> {
+    fn step(&mut self, mut step: Step<'_>, may_defer: bool) -> rusqlite::Result<()> {
         let mut current = step.table.current(&mut self.statements, step.change.keyed())?;
         if let (Some(declared), Some(record), false) = (&step.table.null_key, &current, self.by_hidden_rowid) {
             // The change is for a row with NULL in its key, but this rowid may now belong to a row
@@ -115,7 +146,7 @@ impl<'c> Engine<'c> {
         let kind = match (step.change.op, &current) {
             (Op::Insert, None) => None,
             (Op::Insert, Some(now)) if may_defer && step.respells(now) => {
-                self.respelled.push(step);
+                self.respelled.push(Deferred::new(step));
                 return Ok(());
             }
             (Op::Insert, Some(_)) => Some(Kind::Conflict),
@@ -141,15 +172,15 @@ impl<'c> Engine<'c> {
         self.write_or_defer(step)
     }
 
-    fn write_or_defer(&mut self, step: Step<'c>) -> rusqlite::Result<()> {
+    fn write_or_defer(&mut self, step: Step<'_>) -> rusqlite::Result<()> {
         match self.write(&step, false) {
-            Err(error) if is_constraint(&error) => self.deferred.push(step),
+            Err(error) if is_constraint(&error) => self.deferred.push(Deferred::new(step)),
             other => other?,
         }
         Ok(())
     }
 
-    fn write(&mut self, step: &Step<'c>, or_replace: bool) -> rusqlite::Result<()> {
+    fn write(&mut self, step: &Step<'_>, or_replace: bool) -> rusqlite::Result<()> {
         let (table, statements) = (&step.table, &mut self.statements);
         match (step.change.old, step.change.new) {
             (Some(old), Some(new)) => table.update(statements, old, new, or_replace)?,
@@ -167,7 +198,7 @@ impl<'c> Engine<'c> {
         loop {
             let waiting = std::mem::take(&mut self.deferred);
             let before = waiting.len();
-            for step in waiting {
+            for step in waiting.iter().map(Deferred::step) {
                 self.write_or_defer(step)?;
             }
             if self.deferred.is_empty() {
@@ -180,7 +211,8 @@ impl<'c> Engine<'c> {
         let deferred = std::mem::take(&mut self.deferred);
         let db = self.statements.db;
         db.execute_batch("SAVEPOINT maniac_settle")?;
-        let together = self.together(&deferred);
+        let steps = Vec::from_iter(deferred.iter().map(Deferred::step));
+        let together = self.together(&steps);
         let refused = together.as_ref().is_err_and(is_constraint);
         if together.is_err() {
             db.execute_batch("ROLLBACK TO maniac_settle")?;
@@ -200,7 +232,7 @@ impl<'c> Engine<'c> {
             self.deferred = deferred;
             return self.retry_deferred();
         }
-        for step in deferred {
+        for step in steps {
             let current = step.table.current(&mut self.statements, step.change.keyed())?.filter(|_| !step.appends);
             let resolution = match self.policy {
                 Policy::Abort => Resolution::Aborted,
@@ -221,7 +253,7 @@ impl<'c> Engine<'c> {
 
     /// Restores the row that an insert was to replace, unless another row has since taken its
     /// unique values.
-    fn restore_replaced(&mut self, step: &Step<'c>) -> rusqlite::Result<()> {
+    fn restore_replaced(&mut self, step: &Step<'_>) -> rusqlite::Result<()> {
         let Some((row, conflict)) = &step.replaced else { return Ok(()) };
         match step.table.restore(&mut self.statements, row) {
             Ok(_) => self.conflicts[*conflict].resolution = Resolution::Omitted,
@@ -232,7 +264,7 @@ impl<'c> Engine<'c> {
     }
 
     /// Removes all rows that the steps update, then inserts the final form of every row.
-    fn together(&mut self, steps: &[Step<'c>]) -> rusqlite::Result<()> {
+    fn together(&mut self, steps: &[Step<'_>]) -> rusqlite::Result<()> {
         let mut rows = Vec::new();
         for step in steps {
             let (Some(old), Some(new)) = (step.change.old, step.change.new) else { continue };
@@ -251,7 +283,7 @@ impl<'c> Engine<'c> {
         inserted
     }
 
-    fn report(&mut self, step: &Step<'c>, kind: Kind, current: Option<&[u8]>, resolution: Resolution) {
+    fn report(&mut self, step: &Step<'_>, kind: Kind, current: Option<&[u8]>, resolution: Resolution) {
         let decoded = row(&step.table.name, step.table.names(), &step.header, &step.change);
         let current = current.map(|record| step.table.json(record));
         self.conflicts.push(Conflict { resolution, ..Conflict::of_change(kind, decoded, current) });

@@ -12,7 +12,7 @@ use super::{settings, virtual_tables};
 use crate::conflict::{Conflict, Kind, Policy};
 use crate::error::Result;
 use crate::outcome::Applied;
-use crate::planner::{MergePlan, Statement, tables_of};
+use crate::planner::{MergePlan, Statement};
 
 /// Executes the plan. If the new definition of a table rejects our rows, stops and returns that
 /// table, so that the caller can roll back and plan again.
@@ -30,7 +30,7 @@ pub fn execute_plan(
     let replayed = combined(&plan.replayed, &plan.conflicting_replayed, policy == Policy::Ours)?;
     let mut tables: Vec<String> = plan.statements.iter().map(|statement| statement.name.clone()).collect();
     for changeset in [&changes, &plan.appended] {
-        tables.extend(tables_of(changeset)?);
+        tables.extend(changeset.tables());
     }
     // Resolving a conflict can remove a row that others refer to, also where keys are not enforced.
     let checks_keys = guard.foreign_keys() || policy != Policy::Abort;

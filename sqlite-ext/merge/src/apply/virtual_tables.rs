@@ -82,7 +82,7 @@ pub fn translate(db: &Connection, schema: &str, changeset: &[u8]) -> Result<Tran
     let rows = schema_rows(db, schema)?;
     // A schema that cannot be parsed is treated as having no virtual tables.
     let schema = Schema::from_rows(rows, Encoding::Utf8).unwrap_or_default();
-    Ok(planner::translate(&schema, changeset)?)
+    planner::translate(&schema, changeset)
 }
 
 fn schema_rows(db: &Connection, schema: &str) -> rusqlite::Result<Vec<SchemaRow>> {

@@ -4,14 +4,13 @@
 //! one of them, so a result on which all bases agree is also its result. Any other table is a
 //! conflict. See docs/design/080-merge-bases.md.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
-use maniac_changeset::{ChangesetError, Target};
-use maniac_history::HistoryError;
+use maniac_changeset::Target;
 use maniac_store::{MergeBases, Snapshot};
 
 use super::plan::MergePlan;
-use super::scan::each;
 use crate::conflict::{Conflict, Policy};
 use crate::error::MergeError;
 
@@ -28,7 +27,6 @@ pub fn plan(
     for base in &bases.others {
         let version = base.version();
         let other = plan_from(base)?;
-        let effects = |plan| effects(plan).map_err(|source| HistoryError::Changeset { version, source });
         let reason = format!("the merge bases {ancestor} and {version} give different results ({remedy})");
         for (kind, name, _) in effects(&plan)?.symmetric_difference(&effects(&other)?) {
             let conflict = Conflict::of_object(kind, name, &reason, policy);
@@ -47,7 +45,7 @@ pub fn plan(
 }
 
 /// Returns what a plan would do, as the kind and the name of an object with one change to it.
-fn effects(plan: &MergePlan) -> Result<BTreeSet<(String, String, Vec<u8>)>, ChangesetError> {
+fn effects(plan: &MergePlan) -> Result<BTreeSet<(String, String, Vec<u8>)>, MergeError> {
     let mut effects = BTreeSet::new();
     let mut add = |kind: &str, name: &str, change: Vec<u8>| effects.insert((kind.to_owned(), name.to_owned(), change));
     for statement in &plan.statements {
@@ -69,11 +67,17 @@ fn effects(plan: &MergePlan) -> Result<BTreeSet<(String, String, Vec<u8>)>, Chan
         &plan.appended_replayed,
         &plan.by_hidden_rowid,
     ];
+    // The sum of the hashes does not depend on the order of a table's changes.
+    let mut digests = BTreeMap::<String, u128>::new();
     for (role, changeset) in changesets.into_iter().enumerate() {
-        each(changeset, &mut |header, change| {
-            let records = [change.old, change.new].map(|record| record.map_or(&[][..], |record| record.bytes()));
-            add("table", Target::of(&header).table, [&[role as u8, change.op as u8], records[0], records[1]].concat());
+        changeset.for_each(&mut |header, change| {
+            let mut hasher = DefaultHasher::new();
+            (role, [change.old, change.new].map(|record| record.map(|record| record.bytes()))).hash(&mut hasher);
+            *digests.entry(Target::of(&header).table.to_owned()).or_default() += u128::from(hasher.finish());
         })?;
+    }
+    for (table, digest) in digests {
+        add("table", &table, digest.to_le_bytes().to_vec());
     }
     Ok(effects)
 }

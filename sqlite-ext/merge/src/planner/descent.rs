@@ -9,14 +9,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_changeset::{ChangesetError, Item, Reader, Target, Writer};
-use maniac_diff::{TableMatch, match_tables, table_changes};
-use maniac_history::{HistoryError, schema_of};
+use maniac_changeset::Target;
+use maniac_diff::{TableMatch, match_tables};
+use maniac_history::schema_of;
 use maniac_sqlite_format::{Schema, Table};
 use maniac_store::{Snapshot, VersionRef};
 
 use super::renames::{Rename, is_guessed, prove};
+use super::scan::append_table;
 use crate::error::MergeError;
+use crate::spool::Spool;
 
 /// A snapshot and its schema.
 pub type State<'s> = (&'s Snapshot, &'s Arc<Schema>);
@@ -33,13 +35,17 @@ pub fn descent(
     base: State<'_>,
     side: State<'_>,
     renames: &[Rename],
-    changeset: &mut Vec<u8>,
+    changeset: &mut Spool,
 ) -> Result<Vec<TableMatch>, MergeError> {
-    let (pairs, version) = (pairs(base, side, renames, &mut { MAX_MERGES })?, side.0.version());
+    let pairs = pairs(base, side, renames, &mut { MAX_MERGES })?;
     for (pair, _) in pairs.iter().filter(|(_, is_corrected)| *is_corrected) {
         let name = pair.new.as_ref().map_or("", |table| &table.name);
-        *changeset = without(changeset, name).map_err(|source| HistoryError::Changeset { version, source })?;
-        changeset.extend(table_changes(base.0, side.0, pair).map_err(|source| HistoryError::Diff { version, source })?);
+        *changeset = changeset.rewritten(&mut |out, header, change| {
+            if Target::of(&header).table != name {
+                out.push(&header, &change);
+            }
+        })?;
+        append_table(base.0, side.0, pair, changeset)?;
     }
     Ok(pairs.into_iter().map(|(pair, _)| pair).collect())
 }
@@ -220,22 +226,4 @@ fn origins(
         }
     }
     Ok(Some(columns))
-}
-
-/// Returns the changeset without the changes of one table.
-fn without(changeset: &[u8], table: &str) -> Result<Vec<u8>, ChangesetError> {
-    let (mut writer, mut is_kept) = (Writer::new(), false);
-    for item in Reader::new(changeset) {
-        match item? {
-            Item::Table(header) => {
-                is_kept = Target::of(&header).table != table;
-                if is_kept {
-                    writer.table(&header);
-                }
-            }
-            Item::Change(change) if is_kept => writer.change(&change),
-            Item::Change(_) => {}
-        }
-    }
-    Ok(writer.take())
 }

@@ -38,8 +38,8 @@ mod written_columns;
 
 use std::collections::{HashMap, HashSet};
 
-use maniac_diff::whole_tables;
-use maniac_history::{HistoryError, difference, schema_of};
+use maniac_diff::match_tables;
+use maniac_history::{HistoryError, schema_of};
 use maniac_sqlite_format::{Database, Encoding, Schema, Table};
 use maniac_store::{MergeBases, Snapshot};
 
@@ -51,12 +51,12 @@ pub use self::renames::Rename;
 use self::renumbering::Renumbering;
 pub use self::renumbering::{Constraints, Reference};
 pub use self::schema::in_main;
-pub use self::tables::tables_of;
 use self::tables::{Edited, edited};
 pub use self::virtual_tables::{ShadowChanges, Translated, content_query, translate};
 use self::written_columns::WrittenColumns;
 use crate::conflict::Policy;
 use crate::error::MergeError;
+use crate::spool::Spool;
 
 /// The choices that a merge is planned with.
 #[derive(Clone, Copy)]
@@ -101,18 +101,17 @@ fn plan_from(
     theirs: &Snapshot,
     MergeOptions { policy, renames, theirs_first, has_their_order, renumber }: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
-    let mut their_changes = difference(base, theirs)?;
-    let mut plan = MergePlan::default();
+    let (mut their_changes, has_schema_changes) = scan::changes(base, theirs)?;
+    let mut plan = MergePlan { by_hidden_rowid: their_changes.sibling(), ..MergePlan::default() };
     let settings = settings::Sides::read(base, ours, theirs)?;
-    if their_changes.changeset.is_empty() && their_changes.schema.is_empty() && !settings.changed_there() {
+    if their_changes.rows() == 0 && !has_schema_changes && !settings.changed_there() {
         return Ok(plan);
     }
     plan.source_changed = true;
-    let mut our_changes = difference(base, ours)?;
+    let (mut our_changes, _) = scan::changes(base, ours)?;
     let mut schemas = Schemas { base: schema_of(base)?, ours: schema_of(ours)?, theirs: schema_of(theirs)? };
-    let our_tables = descent((base, &schemas.base), (ours, &schemas.ours), renames, &mut our_changes.changeset)?;
-    let their_tables =
-        descent((base, &schemas.base), (theirs, &schemas.theirs), renames, &mut their_changes.changeset)?;
+    let our_tables = descent((base, &schemas.base), (ours, &schemas.ours), renames, &mut our_changes)?;
+    let their_tables = descent((base, &schemas.base), (theirs, &schemas.theirs), renames, &mut their_changes)?;
     let is_used = |rename: &&Rename| {
         our_tables.iter().chain(&their_tables).any(|pair| {
             rename.is_of_table(pair) || rename.column_in(pair).is_some_and(|(from, to)| pair.columns[to] == Some(from))
@@ -121,15 +120,11 @@ fn plan_from(
     if let Some(Rename { from, to }) = renames.iter().find(|rename| !is_used(rename)).cloned() {
         return Err(MergeError::BadRename { from, to });
     }
-    let written = |changes: &[u8], schema, side: &Snapshot| {
-        WrittenColumns::read(changes, schema)
-            .map_err(|source| HistoryError::Changeset { version: side.version(), source })
-    };
     let edited = Edited {
-        columns_here: written(&our_changes.changeset, &schemas.ours, ours)?,
-        columns_there: written(&their_changes.changeset, &schemas.theirs, theirs)?,
-        here: edited(&our_changes.changeset, &schemas.ours, ours)?,
-        there: edited(&their_changes.changeset, &schemas.theirs, theirs)?,
+        columns_here: WrittenColumns::read(&our_changes, &schemas.ours)?,
+        columns_there: WrittenColumns::read(&their_changes, &schemas.theirs)?,
+        here: edited(&our_changes, &schemas.ours),
+        there: edited(&their_changes, &schemas.theirs),
     };
     let mut lineages = lineages::lineages(&schemas.base, our_tables, their_tables);
     let mut decisions = tables::decide(
@@ -153,7 +148,7 @@ fn plan_from(
     if !edited.there.is_empty() {
         plan.our_unique_indexes = schema::unique_only_in_ours(&schemas);
     }
-    if !their_changes.schema.is_empty() || !plan.schema_conflicts.is_empty() || !plan.our_unique_indexes.is_empty() {
+    if has_schema_changes || !plan.schema_conflicts.is_empty() || !plan.our_unique_indexes.is_empty() {
         schema::plan(&schemas, &lineages, &decisions, policy, &mut plan);
     }
     let merge = virtual_tables::Merge {
@@ -174,16 +169,17 @@ fn plan_from(
             lineages.iter().position(|lineage| lineage.theirs.as_ref().is_some_and(|side| named(&side.table)));
         lineage.is_some_and(|n| decisions[n].rows.is_whole())
     };
-    let version = theirs.version();
-    let whole = match decisions.iter().any(|decision| decision.rows.is_whole()) {
-        true => whole_tables(theirs, &|table| table.is_tracked() && theirs_whole(&table.name))
-            .map_err(|source| HistoryError::Diff { version, source })?,
-        false => Vec::new(),
-    };
-    let changeset = |source| HistoryError::Changeset { version, source };
-    let whole = replaced.whole(whole).map_err(changeset)?;
-    let base_to_theirs = replaced.base_to_theirs(their_changes.changeset).map_err(changeset)?;
-    let base_to_ours = replaced.base_to_ours(our_changes.changeset).map_err(changeset)?;
+    let mut whole = Spool::new(theirs.store());
+    if decisions.iter().any(|decision| decision.rows.is_whole()) {
+        for pair in match_tables(&Schema::default(), &*schema_of(theirs)?) {
+            if pair.new.as_ref().is_some_and(|table| table.is_tracked() && theirs_whole(&table.name)) {
+                scan::append_table(theirs, theirs, &pair, &mut whole)?;
+            }
+        }
+    }
+    let whole = replaced.whole(whole)?;
+    let base_to_theirs = replaced.base_to_theirs(their_changes)?;
+    let base_to_ours = replaced.base_to_ours(our_changes)?;
     let mut renumbering = Renumbering::default();
     if let Some(constraints) = renumber {
         let inputs = renumbering::Inputs {
@@ -207,7 +203,7 @@ fn plan_from(
     let (here, there) = (documents(ours, &schemas.ours), documents(theirs, &schemas.theirs));
     let mut moves = moves::extract(&lineages, (ours, base_to_ours, &here), (theirs, base_to_theirs, &there))?;
     if !plan.renumbered.is_empty() {
-        moves.base_to_ours = renumbering.rewrite(&moves.base_to_ours).map_err(changeset)?.changes;
+        moves.base_to_ours = renumbering.rewrite(&moves.base_to_ours)?.changes;
     }
     for (_, lineage) in lineages.iter().enumerate().filter(|(n, _)| replaced.is_document(*n) && moves.has(*n)) {
         let reason = "a document has another rowid than in the merge base, as after an earlier merge (either \
@@ -223,7 +219,7 @@ fn plan_from(
         replaced: &replaced,
         renumber,
     };
-    rows::plan(&sides, &mut plan).map_err(changeset)?;
+    rows::plan(&sides, &mut plan)?;
     settings.numbers(&mut plan);
     settings.counters(&lineages, &decisions, &mut plan);
     Ok(plan)

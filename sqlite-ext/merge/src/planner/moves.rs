@@ -23,9 +23,7 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use maniac_base::Value;
-use maniac_changeset::{
-    Change, ChangesetError, Field, Item, Op, Reader, Record, TableHeader, Target, Writer, push_value,
-};
+use maniac_changeset::{Change, Field, Op, Record, TableHeader, Target, Writer, push_value};
 use maniac_history::HistoryError;
 use maniac_sqlite_format::{
     Database, FormatError, KeyForm, RecordFields, RowLayout, Selection, Table, TableKind, full_payload,
@@ -33,6 +31,8 @@ use maniac_sqlite_format::{
 use maniac_store::Snapshot;
 
 use super::lineages::{Lineage, SideTable};
+use crate::error::MergeError;
+use crate::spool::{Spool, each};
 
 /// Identifies a set of rows: the index of a lineage, and true for the rows with NULL in their key.
 pub type Part = (usize, bool);
@@ -42,8 +42,8 @@ type Moved = HashMap<i64, i64>;
 
 /// The rowid changes (moves) of both sides, and each side's changes without those moves.
 pub struct Moves {
-    pub base_to_ours: Vec<u8>,
-    pub base_to_theirs: Vec<u8>,
+    pub base_to_ours: Spool,
+    pub base_to_theirs: Spool,
     /// Has an entry for each table in which at least one side has moved rows.
     ours: HashMap<Part, Moved>,
     theirs: HashMap<Part, Moved>,
@@ -61,7 +61,7 @@ pub enum AppliedTo {
 /// One side of the merge.
 struct Side<'m> {
     snapshot: &'m Snapshot,
-    changeset: Vec<u8>,
+    changeset: Spool,
     present: fn(&Lineage) -> Option<&SideTable>,
     documents: &'m Documents,
 }
@@ -93,9 +93,9 @@ struct Edits {
 /// Takes the moves out of both sides' changes.
 pub fn extract(
     lineages: &[Lineage],
-    (ours, base_to_ours, our_documents): (&Snapshot, Vec<u8>, &Documents),
-    (theirs, base_to_theirs, their_documents): (&Snapshot, Vec<u8>, &Documents),
-) -> Result<Moves, HistoryError> {
+    (ours, base_to_ours, our_documents): (&Snapshot, Spool, &Documents),
+    (theirs, base_to_theirs, their_documents): (&Snapshot, Spool, &Documents),
+) -> Result<Moves, MergeError> {
     let here = Side {
         snapshot: ours,
         changeset: base_to_ours,
@@ -109,13 +109,16 @@ pub fn extract(
         documents: their_documents,
     };
     let (mut moved_here, mut moved_there, mut free) = (HashMap::new(), HashMap::new(), HashMap::new());
-    let (mut our_parts, mut their_parts) = (HashMap::new(), HashMap::new());
-    let changed_there = there.changes(lineages)?;
-    for (part, our_changes) in here.changes(lineages)? {
-        let (lineage, Some(their_changes)) = (&lineages[part.0], changed_there.get(&part)) else { continue };
-        if !can_move(&our_changes) && !can_move(their_changes) {
+    let (mut our_parts, mut their_parts) = (BTreeMap::new(), BTreeMap::new());
+    let (edited_here, edited_there) = (here.edited(lineages), there.edited(lineages));
+    for (part, images) in edited_here {
+        // Any move has both an old and a new row image.
+        if !edited_there.get(&part).is_some_and(|there| [images, *there].contains(&[true; 2])) {
             continue;
         }
+        let selected = [here.select(lineages, part)?, there.select(lineages, part)?];
+        let (lineage, our_changes, their_changes) =
+            (&lineages[part.0], by_rowid(&selected[0])?, &by_rowid(&selected[1])?);
         let (mut one, mut other) = (
             here.separate_moves(lineages, part.0, &our_changes)?,
             there.separate_moves(lineages, part.0, their_changes)?,
@@ -144,7 +147,6 @@ pub fn extract(
         moved_there.insert(part, other.moved);
         free.insert(part, next);
     }
-    drop(changed_there);
     Ok(Moves {
         base_to_ours: here.rewritten(lineages, &our_parts)?,
         base_to_theirs: there.rewritten(lineages, &their_parts)?,
@@ -164,11 +166,11 @@ impl Moves {
     /// its table names to parts. With `reinserts`, inserted rows get unused rowids.
     pub fn renumbered(
         &self,
-        changeset: Vec<u8>,
+        changeset: Spool,
         of: AppliedTo,
         names: &HashMap<&str, Part>,
         reinserts: bool,
-    ) -> Result<Vec<u8>, ChangesetError> {
+    ) -> Result<Spool, MergeError> {
         let moved = match of {
             AppliedTo::Ours => &self.ours,
             AppliedTo::Theirs => &self.theirs,
@@ -176,31 +178,23 @@ impl Moves {
         if moved.is_empty() {
             return Ok(changeset);
         }
-        let (mut out, mut free) = (Writer::new(), self.free.clone());
-        let mut at = None;
-        for item in Reader::new(&changeset) {
-            match item? {
-                Item::Table(header) => {
-                    at = names.get(header.name).and_then(|part| Some((part, moved.get(part)?)));
-                    out.table(&header);
+        let mut free = self.free.clone();
+        changeset.rewritten(&mut |out, header, change| {
+            let at = names.get(header.name).and_then(|part| Some((part, moved.get(part)?)));
+            match (at, rowid(&change)) {
+                (Some((part, _)), _) if change.op == Op::Insert && reinserts => {
+                    let next = free.entry(*part).or_default();
+                    let new = with_rowid(*next, change.keyed());
+                    *next += 1;
+                    out.push(&header, &Change { new: Record::parse(&new, header.columns()).ok(), ..change });
                 }
-                Item::Change(change) => match (at, rowid(&change)) {
-                    (Some((part, _)), _) if change.op == Op::Insert && reinserts => {
-                        let next = free.entry(*part).or_default();
-                        let record = with_rowid(*next, change.keyed());
-                        *next += 1;
-                        out.whole_row(Op::Insert, &record);
-                    }
-                    (Some((_, moved)), Some(before)) if change.op != Op::Insert && moved.contains_key(&before) => {
-                        let old = with_rowid(moved[&before], change.keyed());
-                        let old = Record::parse(&old, change.keyed().fields().count()).ok();
-                        out.change(&Change { old, ..change });
-                    }
-                    _ => out.change(&change),
-                },
+                (Some((_, moved)), Some(before)) if change.op != Op::Insert && moved.contains_key(&before) => {
+                    let old = with_rowid(moved[&before], change.keyed());
+                    out.push(&header, &Change { old: Record::parse(&old, header.columns()).ok(), ..change });
+                }
+                _ => out.push(&header, &change),
             }
-        }
-        Ok(out.take())
+        })
     }
 }
 
@@ -225,9 +219,10 @@ fn content<'c>(fields: impl Iterator<Item = Field<'c>>) -> Vec<u8> {
     fields.skip(1).flat_map(|field| field.bytes()).copied().collect()
 }
 
-/// Returns true if the changes have both old and new row images, as any move does.
-fn can_move(changes: &Changes<'_>) -> bool {
-    changes.values().any(|change| change.old.is_some()) && changes.values().any(|change| change.new.is_some())
+fn by_rowid(changeset: &[u8]) -> Result<Changes<'_>, MergeError> {
+    let mut changes = Changes::new();
+    each(changeset, |_, change| changes.extend(rowid(&change).map(|rowid| (rowid, change))))?;
+    Ok(changes)
 }
 
 /// Pairs the rows of `before` and `after` that have identical contents.
@@ -290,10 +285,6 @@ impl Edits {
 }
 
 impl Side<'_> {
-    fn corrupt(&self, source: ChangesetError) -> HistoryError {
-        HistoryError::Changeset { version: self.snapshot.version(), source }
-    }
-
     fn unreadable(&self, source: FormatError) -> HistoryError {
         HistoryError::Schema { version: self.snapshot.version(), source }
     }
@@ -325,19 +316,26 @@ impl Side<'_> {
         (is_movable && is_known).then_some((n, target.null_key))
     }
 
-    fn changes(&self, lineages: &[Lineage]) -> Result<HashMap<Part, Changes<'_>>, HistoryError> {
-        let (mut found, mut at): (HashMap<Part, Changes<'_>>, _) = (HashMap::new(), None);
-        for item in Reader::new(&self.changeset) {
-            match (item.map_err(|source| self.corrupt(source))?, at) {
-                (Item::Table(header), _) => at = self.part(lineages, &header),
-                (Item::Change(change), Some(part)) => {
-                    let changes = found.entry(part).or_default();
-                    changes.extend(rowid(&change).map(|rowid| (rowid, change)));
-                }
-                (Item::Change(_), None) => {}
+    /// Returns the changed parts, and whether their changes have old and new row images.
+    fn edited(&self, lineages: &[Lineage]) -> HashMap<Part, [bool; 2]> {
+        let mut parts = HashMap::<Part, [bool; 2]>::new();
+        for section in self.changeset.sections() {
+            if let Some(part) = self.part(lineages, &section.header()) {
+                let images = parts.entry(part).or_default();
+                *images = [images[0] || section.has_old, images[1] || section.has_new];
             }
         }
-        Ok(found)
+        parts
+    }
+
+    fn header(&self, lineages: &[Lineage], part: Part) -> Option<TableHeader<'_>> {
+        let mut headers = self.changeset.sections().iter().map(|section| section.header());
+        headers.find(|header| self.part(lineages, header) == Some(part))
+    }
+
+    fn select(&self, lineages: &[Lineage], part: Part) -> Result<Vec<u8>, MergeError> {
+        let wanted = self.header(lineages, part);
+        self.changeset.select(&mut |header, _| wanted == Some(*header))
     }
 
     fn last_rowid(&self, lineages: &[Lineage], n: usize) -> Result<Option<i64>, HistoryError> {
@@ -413,28 +411,22 @@ impl Side<'_> {
     }
 
     /// Returns the changeset with the changes of `parts` replaced.
-    fn rewritten(self, lineages: &[Lineage], parts: &HashMap<Part, Vec<u8>>) -> Result<Vec<u8>, HistoryError> {
+    fn rewritten(self, lineages: &[Lineage], parts: &BTreeMap<Part, Vec<u8>>) -> Result<Spool, MergeError> {
         if parts.is_empty() {
             return Ok(self.changeset);
         }
-        let mut out = Vec::new();
-        let mut replaced = false;
-        for item in Reader::new(&self.changeset) {
-            let mut copied = Writer::new();
-            match item.map_err(|source| self.corrupt(source))? {
-                Item::Table(header) => {
-                    copied.table(&header);
-                    out.append(&mut copied.take());
-                    let changes = self.part(lineages, &header).and_then(|part| parts.get(&part));
-                    replaced = changes.is_some();
-                    out.extend(changes.into_iter().flatten());
-                }
-                Item::Change(change) if !replaced => {
-                    copied.change(&change);
-                    out.append(&mut copied.take());
-                }
-                Item::Change(_) => {}
+        let replaced =
+            Vec::from_iter(parts.iter().filter_map(|(part, changes)| Some((self.header(lineages, *part)?, changes))));
+        let mut out = self.changeset.rewritten(&mut |out, header, change| {
+            if replaced.iter().all(|(known, _)| *known != header) {
+                out.push(&header, &change);
             }
+        })?;
+        for (header, changes) in replaced {
+            let mut changeset = Vec::new();
+            header.write(&mut changeset);
+            changeset.extend(changes);
+            out.extend(&changeset)?;
         }
         Ok(out)
     }

@@ -4,6 +4,7 @@ use maniac_base::Value;
 use maniac_sqlite_format::quote_identifier;
 
 use crate::conflict::Conflict;
+use crate::spool::Spool;
 
 /// The steps and the conflicts of a merge. "Ours" is the branch that is merged into, and "theirs"
 /// is the source branch.
@@ -12,7 +13,7 @@ pub struct MergePlan {
     /// True if the source branch differs from the ancestor.
     pub source_changed: bool,
     /// The changeset that gives our rows their new ids. It is applied before `statements`.
-    pub renumbering: Vec<u8>,
+    pub renumbering: Spool,
     /// The rows that `renumbering` moves.
     pub renumbered: Vec<Renumbered>,
     /// The statements that drop, rebuild and create tables, and drop other objects.
@@ -34,18 +35,18 @@ pub struct MergePlan {
     /// them may have converted values, or they have columns that the source dropped.
     pub reshaped: Vec<String>,
     /// The changeset of their changes that conflict with none of ours.
-    pub changes: Vec<u8>,
+    pub changes: Spool,
     /// The changeset that resolves the row conflicts in their favour.
-    pub conflicting: Vec<u8>,
+    pub conflicting: Spool,
     /// The changeset that replays our changes on the tables that are refilled with their rows. It
     /// is applied after `changes`.
-    pub replayed: Vec<u8>,
+    pub replayed: Spool,
     /// The changeset that resolves the row conflicts of those refilled tables in our favour.
-    pub conflicting_replayed: Vec<u8>,
+    pub conflicting_replayed: Spool,
     /// Their inserts into keyless tables whose rowids collide with ours. They get new rowids.
-    pub appended: Vec<u8>,
+    pub appended: Spool,
     /// Like `appended`, for our inserts into the tables that are refilled with their rows.
-    pub appended_replayed: Vec<u8>,
+    pub appended_replayed: Spool,
     /// The row conflicts, for reporting.
     pub conflicts: Vec<Conflict>,
     /// The conflicts in which both sides inserted the same key.
@@ -54,7 +55,7 @@ pub struct MergePlan {
     /// reject that side's rows.
     pub redefined_by_loser: Vec<String>,
     /// Changeset of shadow tables whose hidden rowids must be kept. It is keyed by those rowids.
-    pub by_hidden_rowid: Vec<u8>,
+    pub by_hidden_rowid: Spool,
     /// The header fields that only they changed, by pragma name.
     pub numbers: Vec<(&'static str, i32)>,
     /// Their values of the header fields that both sides changed.

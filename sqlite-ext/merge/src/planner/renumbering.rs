@@ -6,16 +6,18 @@
 use std::collections::{BTreeMap, HashMap};
 
 use maniac_base::Value;
-use maniac_changeset::{Change, ChangesetError, Op, Record, TableHeader, Target, Writer, push_value};
+use maniac_changeset::{Change, Op, Record, TableHeader, Target, push_value};
 use maniac_history::HistoryError;
 use maniac_sqlite_format::{Database, Schema, Table};
 use maniac_store::Snapshot;
 
 use super::lineages::Lineage;
 use super::plan::{Index, IndexStep, MergePlan, Renumbered};
-use super::scan::each;
 use super::settings;
 use super::virtual_tables::{Content, mentions, virtual_tables};
+use crate::error::Result;
+use crate::key_filter::KeyFilter;
+use crate::spool::{Spool, each};
 
 /// One column of a foreign key. All names are in lower case.
 pub struct Reference {
@@ -91,9 +93,9 @@ enum Position {
 /// The result of [`Renumbering::rewrite`].
 pub struct Rewritten {
     /// The changeset as it would be if the new ids had been used from the start.
-    pub changes: Vec<u8>,
+    pub changes: Spool,
     /// The changeset from the result of the original to the result of `changes`.
-    pub correction: Vec<u8>,
+    pub correction: Spool,
 }
 
 impl Renumbering {
@@ -115,33 +117,29 @@ impl Renumbering {
         (out != record.bytes()).then_some(out)
     }
 
-    pub fn rewrite(&self, changeset: &[u8]) -> Result<Rewritten, ChangesetError> {
-        let (mut changes, mut correction, mut table) = (Writer::new(), Writer::new(), None);
-        each(changeset, &mut |header, change| {
-            if table.replace(header) != Some(header) {
-                changes.table(&header);
-            }
+    pub fn rewrite(&self, changeset: &Spool) -> Result<Rewritten> {
+        let mut correction = changeset.sibling();
+        let changes = changeset.rewritten(&mut |changes, header, change| {
             let Some((written, bytes)) = change.new.and_then(|new| Some((new, self.record(&header, new)?))) else {
-                return changes.change(&change);
+                return changes.push(&header, &change);
             };
             let new = Record::parse(&bytes, header.columns()).expect("only values were replaced");
-            changes.change(&Change { new: Some(new), ..change });
-            correction.table(&header);
+            changes.push(&header, &Change { new: Some(new), ..change });
             match change.old {
                 Some(old) => {
                     let fields = old.fields().zip(written.fields()).enumerate();
                     let now = fields.flat_map(|(n, (key, value))| if header.is_key(n) { key } else { value }.bytes());
                     let now: Vec<u8> = now.copied().collect();
                     let now = Record::parse(&now, header.columns()).expect("the fields of two records");
-                    correction.change(&Change { old: Some(now), new: Some(new), ..change });
+                    correction.push(&header, &Change { old: Some(now), new: Some(new), ..change });
                 }
                 None => {
-                    correction.whole_row(Op::Delete, written.bytes());
-                    correction.whole_row(Op::Insert, new.bytes());
+                    correction.push(&header, &Change { op: Op::Delete, old: Some(written), new: None, ..change });
+                    correction.push(&header, &Change { new: Some(new), ..change });
                 }
             }
         })?;
-        Ok(Rewritten { changes: changes.take(), correction: correction.take() })
+        Ok(Rewritten { changes, correction })
     }
 }
 
@@ -165,8 +163,8 @@ pub struct Inputs<'i> {
     /// The base, our side and their side.
     pub snapshots: [&'i Snapshot; 3],
     pub settings: &'i settings::Sides,
-    pub base_to_ours: &'i [u8],
-    pub base_to_theirs: &'i [u8],
+    pub base_to_ours: &'i Spool,
+    pub base_to_theirs: &'i Spool,
 }
 
 /// The rows that both sides inserted into a table under the same ids.
@@ -180,12 +178,14 @@ struct Collisions<'i> {
     ids: Ids,
 }
 
-impl<'i> Inputs<'i> {
+impl Inputs<'_> {
     /// Chooses the new ids, and adds them to the plan.
-    pub fn plan(&self, plan: &mut MergePlan) -> Result<Renumbering, HistoryError> {
+    pub fn plan(&self, plan: &mut MergePlan) -> Result<Renumbering> {
+        let ours = Self::inserts_like(self.base_to_ours, self.base_to_theirs)?;
+        let theirs = Self::inserts_like(self.base_to_theirs, self.base_to_ours)?;
         let mut tables = Vec::new();
         for lineage in self.lineages {
-            tables.extend(self.collisions(lineage)?);
+            tables.extend(self.collisions(lineage, [&ours, &theirs])?);
         }
         // Rows that are equal may differ once their parents have been renumbered.
         let mut renumbering = Renumbering::default();
@@ -210,7 +210,9 @@ impl<'i> Inputs<'i> {
             }
             renumbering = self.propagate(&tables);
         }
-        plan.renumbering = renumbering.rewrite(self.base_to_ours).map_err(|source| self.unreadable(source))?.correction;
+        if !plan.renumbered.is_empty() {
+            plan.renumbering = renumbering.rewrite(self.base_to_ours)?.correction;
+        }
         for index in virtual_tables(self.schema).into_values() {
             if let Content::External { table, .. } = &index.content
                 && renumbering.columns.contains_key(&table.to_ascii_lowercase())
@@ -221,11 +223,18 @@ impl<'i> Inputs<'i> {
         Ok(renumbering)
     }
 
-    fn unreadable(&self, source: ChangesetError) -> HistoryError {
-        HistoryError::Changeset { version: self.snapshots[1].version(), source }
+    /// Returns the inserts of `side` whose ids `other` may have inserted too, into any table.
+    fn inserts_like(side: &Spool, other: &Spool) -> Result<Vec<u8>> {
+        let mut ids = KeyFilter::with_capacity(other.rows());
+        other.for_each(&mut |header, change| {
+            if let Some(id) = inserted_id(&header, &change) {
+                ids.insert(&id);
+            }
+        })?;
+        side.select(&mut |header, change| inserted_id(header, change).is_some_and(|id| ids.may_contain(&id)))
     }
 
-    fn collisions(&self, lineage: &'i Lineage) -> Result<Option<Collisions<'i>>, HistoryError> {
+    fn collisions<'c>(&self, lineage: &'c Lineage, changes: [&'c [u8]; 2]) -> Result<Option<Collisions<'c>>> {
         let (Some(ours), Some(theirs)) = (&lineage.ours, &lineage.theirs) else { return Ok(None) };
         let (Some(id), Some(_)) = (id_column(&ours.table), theirs.table.rowid_alias) else { return Ok(None) };
         let is_recreated = lineage.base.is_some() && (ours.columns.is_none() || theirs.columns.is_none());
@@ -242,8 +251,8 @@ impl<'i> Inputs<'i> {
         if self.constraints.referring(id).iter().any(is_generated) {
             return Ok(None);
         }
-        let their_rows = self.inserts(self.base_to_theirs, &theirs.table)?;
-        let rows = self.inserts(self.base_to_ours, &ours.table)?.into_iter();
+        let their_rows = inserts(changes[1], &theirs.table)?;
+        let rows = inserts(changes[0], &ours.table)?.into_iter();
         let rows: Vec<_> = rows.filter_map(|(id, row)| Some((id, row, their_rows.get(&id)?.1))).collect();
         if rows.is_empty() {
             return Ok(None);
@@ -258,22 +267,6 @@ impl<'i> Inputs<'i> {
             last_id = last_id.max(last.max(self.settings.max_counter(&table.name)).unwrap_or(0));
         }
         Ok(Some(Collisions { table: &ours.table, is_new: lineage.base.is_none(), last_id, rows, ids: Ids::new() }))
-    }
-
-    /// Returns the rows that a changeset inserts into a table, by their ids.
-    fn inserts(
-        &self,
-        changeset: &'i [u8],
-        table: &Table,
-    ) -> Result<BTreeMap<i64, (TableHeader<'i>, Record<'i>)>, HistoryError> {
-        let mut rows = BTreeMap::new();
-        let read = each(changeset, &mut |header, change| {
-            if change.op == Op::Insert && header.name == table.name {
-                let mut key = change.keyed().values().enumerate().filter(|(n, _)| header.is_key(*n));
-                rows.extend(key.find_map(|(_, id)| id?.as_integer()).map(|id| (id, (header, change.keyed()))));
-            }
-        });
-        read.map(|()| rows).map_err(|source| self.unreadable(source))
     }
 
     /// Applies each table's new ids to its id column, and to all columns that refer to that.
@@ -320,4 +313,20 @@ impl<'i> Inputs<'i> {
 /// Returns the lower-case names of a table and of its INTEGER PRIMARY KEY.
 fn id_column(table: &Table) -> Option<(String, String)> {
     Some((table.name.to_ascii_lowercase(), table.columns[table.rowid_alias?].name.to_ascii_lowercase()))
+}
+
+fn inserted_id(header: &TableHeader<'_>, change: &Change<'_>) -> Option<i64> {
+    let row = change.new.filter(|_| change.op == Op::Insert)?;
+    row.values().enumerate().filter(|(n, _)| header.is_key(*n)).find_map(|(_, id)| id?.as_integer())
+}
+
+/// Returns the rows that a changeset inserts into a table, by their ids.
+fn inserts<'c>(changeset: &'c [u8], table: &Table) -> Result<BTreeMap<i64, (TableHeader<'c>, Record<'c>)>> {
+    let mut rows = BTreeMap::new();
+    each(changeset, |header, change| {
+        if header.name == table.name {
+            rows.extend(inserted_id(&header, &change).map(|id| (id, (header, change.keyed()))));
+        }
+    })?;
+    Ok(rows)
 }

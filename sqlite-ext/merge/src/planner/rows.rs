@@ -1,9 +1,8 @@
 //! The three-way merge of rows, in the column layout of the merged tables.
 
 use std::collections::{HashMap, HashSet};
-use std::hash::BuildHasher;
 
-use maniac_changeset::{Change, ChangesetError, Field, Op, Record, TableHeader, Target};
+use maniac_changeset::{Change, Field, Op, Record, TableHeader, Target};
 use maniac_history::{TableRow, columns, row};
 use maniac_sqlite_format::Table;
 
@@ -12,11 +11,13 @@ use super::lineages::{Lineage, Schemas};
 use super::moves::{AppliedTo, Moves, Part};
 use super::plan::{KeyCollision, MergePlan};
 use super::renumbering::Constraints;
-use super::scan::each;
 use super::shape::{ChangeWriter, Shape, Step, bytes, take};
 use super::tables::{Decision, RowsFrom, is_virtual};
 use super::virtual_tables::Replacements;
 use crate::conflict::{Conflict, Kind};
+use crate::error::Result;
+use crate::key_filter::KeyFilter;
+use crate::spool::{Spool, each};
 
 pub struct Sides<'m> {
     pub schemas: &'m Schemas,
@@ -25,7 +26,7 @@ pub struct Sides<'m> {
     /// The changes of both sides since the ancestor.
     pub moves: &'m Moves,
     /// Inserts of all their rows, for the tables that are refilled from their side.
-    pub whole: &'m [u8],
+    pub whole: &'m Spool,
     pub replaced: &'m Replacements,
     /// Present if rows that collide under an id are both kept.
     pub renumber: Option<&'m Constraints>,
@@ -50,7 +51,7 @@ fn collision(ours: &TableHeader<'_>, (theirs, insert): &(TableHeader<'_>, Change
 }
 
 /// Adds the row changes and the row conflicts to the plan.
-pub fn plan(sides: &Sides<'_>, plan: &mut MergePlan) -> Result<(), ChangesetError> {
+pub fn plan(sides: &Sides<'_>, plan: &mut MergePlan) -> Result<()> {
     Rows::new(sides).plan(plan)
 }
 
@@ -62,7 +63,6 @@ struct Rows<'m> {
 }
 
 /// The changesets and conflicts collected so far.
-#[derive(Default)]
 struct MergedRows {
     changes: ChangeWriter,
     conflicting: ChangeWriter,
@@ -74,6 +74,12 @@ struct MergedRows {
 }
 
 impl MergedRows {
+    fn beside(spool: &Spool) -> MergedRows {
+        let [changes, conflicting, appended] = std::array::from_fn(|_| ChangeWriter(spool.sibling()));
+        let (conflicts, collisions, added_twice) = Default::default();
+        MergedRows { changes, conflicting, appended, conflicts, collisions, added_twice }
+    }
+
     /// Returns true if two full-text documents that the sides inserted under one rowid are the same
     /// document, because that rowid is the key of another table.
     fn same_row(&self, part: Part, shape: &Shape, replaced: &Replacements, new: &[Field<'_>]) -> bool {
@@ -114,29 +120,23 @@ impl<'m> Rows<'m> {
     }
 
     /// Returns our changes of the rows that they may have changed too.
-    fn ours(&self) -> Result<Keyed<'m>, ChangesetError> {
-        let mut keyed: Keyed<'m> = HashMap::new();
-        if self.sides.moves.base_to_ours.is_empty() {
-            return Ok(keyed);
+    fn contended(&self) -> Result<Vec<u8>> {
+        let Moves { base_to_ours, base_to_theirs, .. } = self.sides.moves;
+        if base_to_ours.rows() == 0 {
+            return Ok(Vec::new());
         }
-        let mut their_hashes = Vec::new();
-        each(&self.sides.moves.base_to_theirs, &mut |header, change| {
-            let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else { return };
-            if matches!(self.rows_from(part), RowsFrom::Both | RowsFrom::TheirsAndOurs) {
-                their_hashes.push(keyed.hasher().hash_one((part, shape.key_of(&shape.theirs, &change))));
+        let mut theirs = KeyFilter::with_capacity(base_to_theirs.rows());
+        base_to_theirs.for_each(&mut |header, change| {
+            if let Some((part, shape)) = self.part(&self.theirs_by_name, &header) {
+                theirs.insert(&(part, shape.key_of(&shape.theirs, &change)));
             }
         })?;
-        their_hashes.sort_unstable();
-        each(&self.sides.moves.base_to_ours, &mut |header, change| {
-            let Some((part, shape)) = self.part(&self.ours_by_name, &header) else { return };
-            if matches!(self.rows_from(part), RowsFrom::Both | RowsFrom::TheirsAndOurs) {
-                let key = (part, shape.key_of(&shape.ours, &change));
-                if their_hashes.binary_search(&keyed.hasher().hash_one(&key)).is_ok() {
-                    keyed.entry(key).or_insert_with(|| Vec::with_capacity(1)).push((header, change));
-                }
-            }
-        })?;
-        Ok(keyed)
+        base_to_ours.select(&mut |header, change| {
+            self.part(&self.ours_by_name, header).is_some_and(|(part, shape)| {
+                matches!(self.rows_from(part), RowsFrom::Both | RowsFrom::TheirsAndOurs)
+                    && theirs.may_contain(&(part, shape.key_of(&shape.ours, change)))
+            })
+        })
     }
 
     /// Returns the tables that keep a column which they dropped, or are refilled with their rows
@@ -156,32 +156,31 @@ impl<'m> Rows<'m> {
         self.sides.lineages.iter().zip(self.sides.decisions).filter_map(report)
     }
 
-    fn plan(&self, plan: &mut MergePlan) -> Result<(), ChangesetError> {
-        let ours = self.ours()?;
+    fn plan(&self, plan: &mut MergePlan) -> Result<()> {
+        let (contended, mut ours) = (self.contended()?, Keyed::new());
+        each(&contended, |header, change| {
+            let Some((part, shape)) = self.part(&self.ours_by_name, &header) else { return };
+            let key = (part, shape.key_of(&shape.ours, &change));
+            ours.entry(key).or_insert_with(|| Vec::with_capacity(1)).push((header, change));
+        })?;
         plan.reshaped.extend(self.reshaped_tables());
-        let (mut output, mut replayed) = (MergedRows::default(), MergedRows::default());
-        // The rows that both sides changed, in the order of their changeset.
-        let (mut order, mut twice): (Vec<RowKey>, Keyed<'_>) = (Vec::new(), HashMap::new());
-        each(&self.sides.moves.base_to_theirs, &mut |header, change| {
-            let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else { return };
-            match self.rows_from(part) {
-                RowsFrom::Ours | RowsFrom::Theirs => {}
-                RowsFrom::Changes => take(part, shape, &shape.theirs, &change, &mut output.changes),
-                from @ (RowsFrom::Both | RowsFrom::TheirsAndOurs) => {
-                    let key = (part, shape.key_of(&shape.theirs, &change));
-                    if !ours.contains_key(&key) {
-                        if from == RowsFrom::Both {
-                            take(part, shape, &shape.theirs, &change, &mut output.changes);
-                        }
-                        return;
-                    }
-                    let changes = twice.entry(key.clone()).or_insert_with(|| Vec::with_capacity(1));
-                    if changes.is_empty() {
-                        order.push(key);
-                    }
-                    changes.push((header, change));
-                }
+        let (mut output, mut replayed) = (MergedRows::beside(self.sides.whole), MergedRows::beside(self.sides.whole));
+        let shared = self.sides.moves.base_to_theirs.select(&mut |header, change| {
+            let Some((part, shape)) = self.part(&self.theirs_by_name, header) else { return false };
+            let is_shared = !ours.is_empty() && ours.contains_key(&(part, shape.key_of(&shape.theirs, change)));
+            if !is_shared && matches!(self.rows_from(part), RowsFrom::Changes | RowsFrom::Both) {
+                take(shape, &shape.theirs, change, &mut output.changes);
             }
+            is_shared
+        })?;
+        // The rows that both sides changed, in the order of their changeset.
+        let (mut order, mut twice) = (Vec::new(), Keyed::new());
+        each(&shared, |header, change| {
+            let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else { return };
+            let key = (part, shape.key_of(&shape.theirs, &change));
+            let changes = twice.entry(key.clone()).or_insert_with(|| Vec::with_capacity(1));
+            order.extend(changes.is_empty().then_some(key));
+            changes.push((header, change));
         })?;
         for (part, key) in &order {
             let added = |changes: Option<&Vec<(_, Change<'_>)>>| {
@@ -192,10 +191,10 @@ impl<'m> Rows<'m> {
                 output.added_twice.insert(row.1);
             }
         }
-        each(self.sides.whole, &mut |header, change| {
+        self.sides.whole.for_each(&mut |header, change| {
             let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else { return };
             if self.rows_from(part).is_whole() {
-                take(part, shape, &shape.theirs, &change, &mut output.changes);
+                take(shape, &shape.theirs, &change, &mut output.changes);
             }
         })?;
         for key in &order {
@@ -208,23 +207,22 @@ impl<'m> Rows<'m> {
                 _ => self.both(key.0, shape, theirs, ours, &mut output),
             }
         }
-        each(&self.sides.moves.base_to_ours, &mut |header, change| {
+        self.sides.moves.base_to_ours.for_each(&mut |header, change| {
             let Some((part, shape)) = self.part(&self.ours_by_name, &header) else { return };
             let alone = || !twice.contains_key(&(part, shape.key_of(&shape.ours, &change)));
             if self.rows_from(part) == RowsFrom::TheirsAndOurs && alone() {
-                take(part, shape, &shape.ours, &change, &mut replayed.changes);
+                take(shape, &shape.ours, &change, &mut replayed.changes);
             }
         })?;
         let names: HashMap<&str, Part> = self.shapes.iter().map(|(part, shape)| (&shape.name[..], *part)).collect();
-        let renumbered = |mut output: ChangeWriter, of, reinserts| {
-            self.sides.moves.renumbered(output.writer.take(), of, &names, reinserts)
-        };
+        let renumbered =
+            |output: ChangeWriter, of, reinserts| self.sides.moves.renumbered(output.0, of, &names, reinserts);
         plan.changes = renumbered(output.changes, AppliedTo::Ours, false)?;
         plan.conflicting = renumbered(output.conflicting, AppliedTo::Ours, true)?;
         plan.replayed = renumbered(replayed.changes, AppliedTo::Theirs, false)?;
         plan.conflicting_replayed = renumbered(replayed.conflicting, AppliedTo::Theirs, true)?;
-        plan.appended = output.appended.writer.take();
-        plan.appended_replayed = replayed.appended.writer.take();
+        plan.appended = output.appended.0;
+        plan.appended_replayed = replayed.appended.0;
         plan.conflicts = output.conflicts;
         plan.collisions = output.collisions;
         Ok(())
@@ -241,7 +239,7 @@ impl<'m> Rows<'m> {
         output: &mut MergedRows,
         replayed: &mut MergedRows,
     ) {
-        let mut report = MergedRows::default();
+        let mut report = MergedRows::beside(self.sides.whole);
         self.both(part, shape, theirs, ours, &mut report);
         output.conflicts.append(&mut report.conflicts);
         output.collisions.append(&mut report.collisions);
@@ -261,7 +259,7 @@ impl<'m> Rows<'m> {
             (shape.step(&shape.theirs, theirs), shape.step(&shape.ours, ours))
         else {
             // Several distinct rows have the same key in the merged table.
-            theirs.iter().for_each(|(_, change)| take(part, shape, &shape.theirs, change, &mut output.conflicting));
+            theirs.iter().for_each(|(_, change)| take(shape, &shape.theirs, change, &mut output.conflicting));
             output.conflicts.push(Conflict::of_change(Kind::Both, self.describe(theirs), None));
             return;
         };
@@ -274,10 +272,10 @@ impl<'m> Rows<'m> {
                     return;
                 }
                 if shape.by_rowid && !output.same_row(part, shape, self.sides.replaced, &new) {
-                    return output.appended.whole(part, shape, Op::Insert, &new);
+                    return output.appended.whole(shape, Op::Insert, &new);
                 }
                 output.collisions.extend((!shape.by_rowid).then(|| collision(&ours[0].0, &theirs[0])));
-                Some(output.conflicting.write_difference(part, shape, &here, &new))
+                Some(output.conflicting.write_difference(shape, &here, &new))
             }
             (Some(their_old), Some(their_new), Some(our_old), Some(our_new)) => {
                 let before = overlaid(&their_old, &our_old);
@@ -308,25 +306,24 @@ impl<'m> Rows<'m> {
                 };
                 let new: Vec<Field<'_>> = (0..old.len()).map(theirs_at).collect();
                 if !conflicting || !(0..old.len()).any(|n| shared(n) && old[n] != new[n]) {
-                    output.changes.write_difference(part, shape, &old, &new);
+                    output.changes.write_difference(shape, &old, &new);
                     return;
                 }
-                output.changes.update(part, shape, &old, &with_theirs);
-                Some(output.conflicting.write_difference(part, shape, &with_theirs, &new))
+                output.changes.update(shape, &old, &with_theirs);
+                Some(output.conflicting.write_difference(shape, &with_theirs, &new))
             }
             (Some(before), None, Some(_), Some(our_new)) => {
                 let old = overlaid(&before, &our_new);
-                output.conflicting.whole(part, shape, Op::Delete, &old);
+                output.conflicting.whole(shape, Op::Delete, &old);
                 Some((Op::Delete, bytes(&old)))
             }
             (Some(_), Some(their_new), Some(before), None) => {
-                output.conflicting.whole(part, shape, Op::Insert, &overlaid(&before, &their_new));
+                output.conflicting.whole(shape, Op::Insert, &overlaid(&before, &their_new));
                 None
             }
             // Only one side's row comes from the ancestor, so these are different rows.
             _ => {
-                let taken =
-                    |(_, change): &(_, Change<'_>)| take(part, shape, &shape.theirs, change, &mut output.changes);
+                let taken = |(_, change): &(_, Change<'_>)| take(shape, &shape.theirs, change, &mut output.changes);
                 return theirs.iter().for_each(taken);
             }
         };

@@ -1,9 +1,12 @@
-//! Counts the rows of a table, and reads the changes of a changeset.
+//! Counts the rows of a table, and reads the changes between snapshots.
 
-use maniac_changeset::{Change, ChangesetError, Item, Reader, TableHeader};
-use maniac_history::HistoryError;
+use maniac_diff::{TableMatch, list_table};
+use maniac_history::{HistoryError, Pieces, difference_in_pieces};
 use maniac_sqlite_format::{Database, FormatError, Table, TreeWalk};
 use maniac_store::Snapshot;
+
+use crate::error::MergeError;
+use crate::spool::Spool;
 
 /// Counts the rows of a table, but no more than `limit`.
 pub fn count_rows(snapshot: &Snapshot, table: &Table, limit: u64) -> Result<u64, HistoryError> {
@@ -18,15 +21,15 @@ pub fn count_rows(snapshot: &Snapshot, table: &Table, limit: u64) -> Result<u64,
     count().map_err(|source| HistoryError::Schema { version: snapshot.version(), source })
 }
 
-/// Passes the callback each change of a changeset, with the header of its table.
-pub fn each<'c>(changeset: &'c [u8], call: &mut dyn FnMut(TableHeader<'c>, Change<'c>)) -> Result<(), ChangesetError> {
-    let mut table = None;
-    for item in Reader::new(changeset) {
-        match (item?, table) {
-            (Item::Table(header), _) => table = Some(header),
-            (Item::Change(change), Some(header)) => call(header, change),
-            (Item::Change(_), None) => {}
-        }
-    }
-    Ok(())
+/// Returns the row changes between two snapshots, and true if their schemas differ.
+pub fn changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeError> {
+    let ((schema, mut pieces), mut spool) = (difference_in_pieces(from, to)?, Spool::new(to.store()));
+    pieces.try_for_each(|piece| spool.extend(&piece?))?;
+    Ok((spool, !schema.is_empty()))
+}
+
+/// Appends the changes of one table. Without an old table, they insert all rows.
+pub fn append_table(from: &Snapshot, to: &Snapshot, pair: &TableMatch, out: &mut Spool) -> Result<(), MergeError> {
+    let rows = list_table(from, to, pair).map_err(|source| HistoryError::Diff { version: to.version(), source })?;
+    Pieces::Listed(rows, Box::new([from.clone(), to.clone()])).try_for_each(|piece| out.extend(&piece?))
 }

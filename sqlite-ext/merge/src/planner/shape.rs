@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use maniac_changeset::{Change, Field, NULL_KEY_PREFIX, Op, Record, TableHeader, Writer, push_value};
+use maniac_changeset::{Change, Field, NULL_KEY_PREFIX, Op, Record, TableHeader, push_value};
 use maniac_sqlite_format::{KeyForm, Table};
 
 use super::columns::MergedTable;
 use super::key::normalized_key;
 use super::lineages::Lineage;
-use super::moves::Part;
+use crate::spool::Spool;
 
 /// The changeset layout of a merged table, with the source field of each column on both sides.
 #[derive(Clone)]
@@ -126,53 +126,38 @@ pub struct Step<'c> {
 /// The changeset encoding of NULL, which is only a type byte.
 const NULL_VALUE: u8 = 5;
 
-/// Writes changes, adding a header whenever the table changes.
-#[derive(Default)]
-pub struct ChangeWriter {
-    pub writer: Writer,
-    part: Option<Part>,
-}
+/// Writes changes in the layout of a merged table.
+pub struct ChangeWriter(pub Spool);
 
 impl ChangeWriter {
-    pub fn header(&mut self, part: Part, shape: &Shape) {
-        if self.part.replace(part) != Some(part) {
-            self.writer.table(&shape.header());
-        }
-    }
-
-    pub fn whole(&mut self, part: Part, shape: &Shape, op: Op, fields: &[Field<'_>]) {
-        self.header(part, shape);
-        self.writer.whole_row(op, &bytes(fields));
+    pub fn whole(&mut self, shape: &Shape, op: Op, fields: &[Field<'_>]) {
+        let bytes = bytes(fields);
+        let row = Some(Record::parse(&bytes, shape.key.len()).expect("a field for each column"));
+        let (old, new) = if op == Op::Insert { (None, row) } else { (row, None) };
+        self.0.push(&shape.header(), &Change { op, indirect: false, old, new });
     }
 
     /// Writes an UPDATE of the columns that are defined in both rows and differ, if any.
-    pub fn update(&mut self, part: Part, shape: &Shape, old: &[Field<'_>], new: &[Field<'_>]) {
+    pub fn update(&mut self, shape: &Shape, old: &[Field<'_>], new: &[Field<'_>]) {
         let (old, new) = update(&shape.header(), old, new);
         let (Ok(old), Ok(new)) = (Record::parse(&old, shape.key.len()), Record::parse(&new, shape.key.len())) else {
             return;
         };
         if new.fields().any(|field| field.is_defined()) {
-            self.header(part, shape);
-            self.writer.change(&Change { op: Op::Update, indirect: false, old: Some(old), new: Some(new) });
+            self.0.push(&shape.header(), &Change { op: Op::Update, indirect: false, old: Some(old), new: Some(new) });
         }
     }
 
     /// Writes the change from `old` to `new`: an UPDATE, or a DELETE and an INSERT if the key's
     /// bytes differ. Returns the operation and the old record of the first change.
-    pub fn write_difference(
-        &mut self,
-        part: Part,
-        shape: &Shape,
-        old: &[Field<'_>],
-        new: &[Field<'_>],
-    ) -> (Op, Vec<u8>) {
+    pub fn write_difference(&mut self, shape: &Shape, old: &[Field<'_>], new: &[Field<'_>]) -> (Op, Vec<u8>) {
         let header = shape.header();
         if (0..old.len()).any(|n| header.is_key(n) && old[n] != new[n]) {
-            self.whole(part, shape, Op::Delete, old);
-            self.whole(part, shape, Op::Insert, new);
+            self.whole(shape, Op::Delete, old);
+            self.whole(shape, Op::Insert, new);
             return (Op::Delete, bytes(old));
         }
-        self.update(part, shape, old, new);
+        self.update(shape, old, new);
         (Op::Update, update(&header, old, new).0)
     }
 }
@@ -196,11 +181,11 @@ fn update(header: &TableHeader<'_>, old: &[Field<'_>], new: &[Field<'_>]) -> (Ve
 }
 
 /// Writes a side's change in the merged layout.
-pub fn take(part: Part, shape: &Shape, side: &[Option<usize>], change: &Change<'_>, out: &mut ChangeWriter) {
+pub fn take(shape: &Shape, side: &[Option<usize>], change: &Change<'_>, out: &mut ChangeWriter) {
     match (change.old, change.new) {
-        (Some(old), Some(new)) => out.update(part, shape, &shape.fields(side, old), &shape.fields(side, new)),
-        (None, Some(new)) => out.whole(part, shape, Op::Insert, &shape.whole(side, new)),
-        (Some(old), None) => out.whole(part, shape, Op::Delete, &shape.whole(side, old)),
+        (Some(old), Some(new)) => out.update(shape, &shape.fields(side, old), &shape.fields(side, new)),
+        (None, Some(new)) => out.whole(shape, Op::Insert, &shape.whole(side, new)),
+        (Some(old), None) => out.whole(shape, Op::Delete, &shape.whole(side, old)),
         (None, None) => {}
     }
 }

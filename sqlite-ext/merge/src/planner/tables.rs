@@ -10,15 +10,13 @@
 
 use std::collections::{HashMap, HashSet};
 
-use maniac_changeset::{ChangesetError, Item, Reader, Target};
-use maniac_history::HistoryError;
 use maniac_sqlite_format::{Encoding, Schema, Table, TableKind, same_statement};
-use maniac_store::Snapshot;
 
 use super::columns::{self, MergedTable};
 use super::lineages::{Lineage, SideTable};
 use super::written_columns::WrittenColumns;
 use crate::conflict::{Conflict, Policy};
+use crate::spool::Spool;
 
 /// The source of a merged table's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,9 +98,8 @@ pub struct Edited {
 }
 
 /// Returns the tables with changed rows, including virtual tables whose shadow tables changed.
-pub fn edited(changeset: &[u8], schema: &Schema, snapshot: &Snapshot) -> Result<HashSet<String>, HistoryError> {
-    let version = snapshot.version();
-    let mut edited = tables_of(changeset).map_err(|source| HistoryError::Changeset { version, source })?;
+pub fn edited(changes: &Spool, schema: &Schema) -> HashSet<String> {
+    let mut edited = changes.tables();
     for table in &schema.tables {
         if let TableKind::Shadow { of } = &table.kind
             && edited.contains(&table.name.to_ascii_lowercase())
@@ -110,18 +107,7 @@ pub fn edited(changeset: &[u8], schema: &Schema, snapshot: &Snapshot) -> Result<
             edited.insert(of.to_ascii_lowercase());
         }
     }
-    Ok(edited)
-}
-
-/// Returns the lower-case names of the tables in a changeset.
-pub fn tables_of(changeset: &[u8]) -> Result<HashSet<String>, ChangesetError> {
-    let mut tables = HashSet::new();
-    for item in Reader::new(changeset) {
-        if let Item::Table(header) = item? {
-            tables.insert(Target::of(&header).table.to_ascii_lowercase());
-        }
-    }
-    Ok(tables)
+    edited
 }
 
 fn changed(lineage: &Lineage, side: Option<&SideTable>, edited: &HashSet<String>) -> bool {

@@ -2,10 +2,12 @@
 
 use std::collections::{HashMap, HashSet};
 
-use maniac_changeset::{ChangesetError, Item, Op, Reader, Target, push_value};
+use maniac_changeset::{Item, Op, Reader, Target, push_value};
 use maniac_sqlite_format::Schema;
 
 use super::lineages::SideTable;
+use crate::error::Result;
+use crate::spool::Spool;
 
 /// The columns that a branch has written to, by the name of their table.
 pub struct WrittenColumns {
@@ -19,11 +21,17 @@ type Writes = HashMap<usize, u64>;
 
 impl WrittenColumns {
     /// An INSERT counts as a write to the columns that it gives neither NULL nor their default.
-    pub fn read(changeset: &[u8], schema: &Schema) -> Result<WrittenColumns, ChangesetError> {
-        let mut written: HashMap<String, Writes> = HashMap::new();
+    pub fn read(changes: &Spool, schema: &Schema) -> Result<WrittenColumns> {
+        let mut columns = WrittenColumns { written: HashMap::new(), deleted: HashSet::new() };
+        changes.pieces().try_for_each(|piece| columns.add(&changes.read(piece)?, schema))?;
+        Ok(columns)
+    }
+
+    fn add(&mut self, changeset: &[u8], schema: &Schema) -> Result<()> {
+        let WrittenColumns { written, deleted } = self;
         // For each field of the current table but the rowid: its column and default.
         let (mut writes, mut columns) = (None, Vec::new());
-        let (mut deleted, mut name) = (HashSet::new(), "");
+        let mut name = "";
         for item in Reader::new(changeset) {
             match item? {
                 Item::Table(header) => {
@@ -53,7 +61,7 @@ impl WrittenColumns {
                 }
             }
         }
-        Ok(WrittenColumns { written, deleted })
+        Ok(())
     }
 
     /// Returns true if `writer` has inserted or updated rows.

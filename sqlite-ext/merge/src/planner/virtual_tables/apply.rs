@@ -2,18 +2,19 @@
 
 use std::collections::HashMap;
 
-use maniac_changeset::{ChangesetError, Item, Op, Reader, Target};
+use maniac_changeset::{Item, Op, Reader, Target};
 use maniac_sqlite_format::{ModuleCall, Schema};
 
 use super::content::{Content, virtual_tables};
 use super::replaced::{ShadowRule, rewritten};
+use crate::error::Result;
 use crate::planner::plan::{Index, IndexStep};
-use crate::planner::tables::tables_of;
+use crate::spool::Spool;
 
 /// A changeset as it can be applied to a database with virtual tables.
 pub struct Translated {
     /// The changeset, with changes of full-text tables in place of those of their shadow tables.
-    pub changeset: Vec<u8>,
+    pub changeset: Spool,
     /// The steps to run for virtual tables after the changeset is applied.
     pub indexes: Vec<Index>,
     /// The virtual tables whose changes could not be translated.
@@ -39,8 +40,9 @@ pub struct ShadowChanges {
 ///
 /// # Errors
 /// Fails if the changeset is malformed.
-pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated, ChangesetError> {
-    let touched = tables_of(changeset)?;
+pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated> {
+    let changes = Spool::in_memory(changeset)?;
+    let touched = changes.tables();
     let (mut rules, mut indexes, mut raw) = (HashMap::new(), Vec::new(), Vec::new());
     for table in virtual_tables(schema).into_values().filter(|table| table.known) {
         let storage = || table.storage.iter().map(|table| table.name.to_ascii_lowercase());
@@ -84,10 +86,10 @@ pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated, Change
             rules.insert(settings, ShadowRule::Settings);
         }
     }
-    Ok(Translated { changeset: rewritten(changeset, &rules)?, indexes, raw })
+    Ok(Translated { changeset: rewritten(changes, &rules)?, indexes, raw })
 }
 
-fn inserts_into(changeset: &[u8], table: &str) -> Result<bool, ChangesetError> {
+fn inserts_into(changeset: &[u8], table: &str) -> Result<bool> {
     let mut is_table = false;
     for item in Reader::new(changeset) {
         match item? {

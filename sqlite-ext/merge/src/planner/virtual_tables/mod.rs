@@ -17,8 +17,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use maniac_changeset::{NULL_KEY_PREFIX, Writer};
-use maniac_diff::{TableMatch, table_changes};
-use maniac_history::{HistoryError, difference};
+use maniac_diff::TableMatch;
 use maniac_sqlite_format::{Affinity, Collation, Column, Generated, KeyPart, Schema, SchemaRow, Table};
 use maniac_store::Snapshot;
 
@@ -31,8 +30,10 @@ use self::replaced::ShadowRule;
 use super::columns::MergedTable;
 use super::lineages::{Lineage, Schemas, SideTable};
 use super::plan::{Index, IndexStep, MergePlan};
-use super::tables::{Decision, RowsFrom, identity, tables_of};
+use super::scan;
+use super::tables::{Decision, RowsFrom, identity};
 use crate::conflict::Conflict;
+use crate::error::Result;
 pub use content::virtual_tables;
 
 const RENUMBERED: &str = "it indexes some of the rows of a table whose rowids are not its key, and change in a merge";
@@ -72,7 +73,7 @@ impl<'t> Versions<'t> {
 
 impl Merge<'_> {
     /// Decides how to merge each virtual table. The schema must already have been planned.
-    pub fn run(mut self) -> Result<Replacements, HistoryError> {
+    pub fn run(mut self) -> Result<Replacements> {
         let base = virtual_tables(&self.schemas.base);
         let (ours, theirs) = (virtual_tables(&self.schemas.ours), virtual_tables(&self.schemas.theirs));
         let mut replaced = Replacements::default();
@@ -102,7 +103,7 @@ impl Merge<'_> {
         self.plan.indexes.push(Index { table: table.table.name.clone(), step });
     }
 
-    fn decide(&mut self, n: usize, trio: &Versions<'_>, replaced: &mut Replacements) -> Result<(), HistoryError> {
+    fn decide(&mut self, n: usize, trio: &Versions<'_>, replaced: &mut Replacements) -> Result<()> {
         if trio.each().all(|table| table.known) {
             for table in trio.each().flat_map(|table| &table.storage) {
                 replaced.rules.insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
@@ -120,7 +121,7 @@ impl Merge<'_> {
     }
 
     /// Plans to copy their whole content into a newly created virtual table.
-    fn take_over(&mut self, n: usize, theirs: &VirtualTable, replaced: &mut Replacements) -> Result<(), HistoryError> {
+    fn take_over(&mut self, n: usize, theirs: &VirtualTable, replaced: &mut Replacements) -> Result<()> {
         let name = &theirs.table.name;
         let mut out = Writer::new();
         let mut has_settings = true;
@@ -238,7 +239,7 @@ impl Merge<'_> {
         ours: &VirtualTable,
         theirs: &VirtualTable,
         replaced: &mut Replacements,
-    ) -> Result<(), HistoryError> {
+    ) -> Result<()> {
         let name = &ours.table.name;
         let (here, there) = (trio.touched(self.changed_here), trio.touched(self.changed_there));
         if !there {
@@ -295,9 +296,7 @@ impl Merge<'_> {
             }
             Content::Opaque => {
                 // Identical changes on both sides do not conflict.
-                let version = self.theirs.version();
-                let differing = tables_of(&difference(self.ours, self.theirs)?.changeset);
-                let differing = differing.map_err(|source| HistoryError::Changeset { version, source })?;
+                let differing = scan::changes(self.ours, self.theirs)?.0.tables();
                 if trio.touched(&differing) {
                     self.refuse(ours, "both branches changed it, and its content can't be merged");
                 }
@@ -322,7 +321,7 @@ impl Merge<'_> {
         ours: Option<&VirtualTable>,
         theirs: &VirtualTable,
         replaced: &mut Replacements,
-    ) -> Result<(), HistoryError> {
+    ) -> Result<()> {
         // The format for rows with a NULL key has the rowid first, and then all columns.
         let by_rowid = |table: &Arc<Table>| {
             Arc::new(Table { name: format!("{NULL_KEY_PREFIX}{}", table.name), key: Vec::new(), ..(**table).clone() })
@@ -334,10 +333,7 @@ impl Merge<'_> {
             }
             let columns = identity(table).into_iter().map(|column| old.and(column)).collect();
             let pair = TableMatch { old: old.map(by_rowid), new: Some(by_rowid(table)), columns };
-            let changes = table_changes(self.ours, self.theirs, &pair);
-            self.plan
-                .by_hidden_rowid
-                .extend(changes.map_err(|source| HistoryError::Diff { version: self.theirs.version(), source })?);
+            scan::append_table(self.ours, self.theirs, &pair, &mut self.plan.by_hidden_rowid)?;
             replaced.rules.insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
         }
         Ok(())
@@ -345,12 +341,7 @@ impl Merge<'_> {
 
     /// Plans to rebuild our external-content index if the merge makes it stale. `there` is true if
     /// their side has changed the index.
-    fn index_of_other_table(
-        &mut self,
-        ours: &VirtualTable,
-        theirs: Option<&VirtualTable>,
-        there: bool,
-    ) -> Result<(), HistoryError> {
+    fn index_of_other_table(&mut self, ours: &VirtualTable, theirs: Option<&VirtualTable>, there: bool) -> Result<()> {
         let Content::External { table, .. } = &ours.content else { return Ok(()) };
         let content_changed = self.is_view(table) || self.changed_there.contains(&table.to_ascii_lowercase());
         if !there && !content_changed {
@@ -381,7 +372,7 @@ impl Merge<'_> {
     }
 
     /// Returns false if an external-content index is known not to cover exactly its table's rows.
-    fn is_complete(&self, index: &VirtualTable, at: &Snapshot) -> Result<bool, HistoryError> {
+    fn is_complete(&self, index: &VirtualTable, at: &Snapshot) -> Result<bool> {
         let Content::External { table, rowid } = &index.content else { return Ok(true) };
         let schema = maniac_history::schema_of(at)?;
         let (Some(table), Some(sizes)) = (schema.table(table), index.shadow("docsize")) else { return Ok(true) };

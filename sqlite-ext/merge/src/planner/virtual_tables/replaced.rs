@@ -2,7 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 
-use maniac_changeset::{Change, ChangesetError, Item, Reader, TableHeader, Target, Writer};
+use maniac_changeset::{Change, TableHeader, Target};
+
+use crate::error::Result;
+use crate::spool::Spool;
 
 /// The treatment of a shadow table's changes.
 pub enum ShadowRule {
@@ -31,64 +34,36 @@ impl Replacements {
         self.documents.contains(&lineage)
     }
 
-    pub fn base_to_theirs(&self, changeset: Vec<u8>) -> Result<Vec<u8>, ChangesetError> {
+    pub fn base_to_theirs(&self, changeset: Spool) -> Result<Spool> {
         self.rewritten(changeset, &self.base_to_theirs)
     }
 
-    pub fn base_to_ours(&self, changeset: Vec<u8>) -> Result<Vec<u8>, ChangesetError> {
+    pub fn base_to_ours(&self, changeset: Spool) -> Result<Spool> {
         self.rewritten(changeset, &self.base_to_ours)
     }
 
-    pub fn whole(&self, changeset: Vec<u8>) -> Result<Vec<u8>, ChangesetError> {
+    pub fn whole(&self, changeset: Spool) -> Result<Spool> {
         self.rewritten(changeset, &self.whole)
     }
 
-    fn rewritten(&self, changeset: Vec<u8>, added: &[u8]) -> Result<Vec<u8>, ChangesetError> {
-        let mut out = if self.rules.is_empty() { changeset } else { rewritten(&changeset, &self.rules)? };
-        out.extend_from_slice(added);
+    fn rewritten(&self, changeset: Spool, added: &[u8]) -> Result<Spool> {
+        let mut out = rewritten(changeset, &self.rules)?;
+        out.extend(added)?;
         Ok(out)
     }
 }
 
-/// Writes changes, adding a header whenever the table changes.
-#[derive(Default)]
-struct ChangeWriter {
-    writer: Writer,
-    table: Option<String>,
-}
-
-impl ChangeWriter {
-    fn add(&mut self, header: &TableHeader<'_>, change: &Change<'_>) {
-        if self.table.as_deref() != Some(header.name) {
-            self.writer.table(header);
-            self.table = Some(header.name.to_owned());
-        }
-        self.writer.change(change);
-    }
-}
-
 /// Applies the rules to the changes of shadow tables. Other changes are copied.
-pub fn rewritten(changeset: &[u8], rules: &HashMap<String, ShadowRule>) -> Result<Vec<u8>, ChangesetError> {
+pub fn rewritten(changeset: Spool, rules: &HashMap<String, ShadowRule>) -> Result<Spool> {
     if rules.is_empty() {
-        return Ok(changeset.to_vec());
+        return Ok(changeset);
     }
-    let mut out = ChangeWriter::default();
-    let mut at: Option<(TableHeader<'_>, Option<&ShadowRule>)> = None;
-    for item in Reader::new(changeset) {
-        match (item?, &at) {
-            (Item::Table(header), _) => {
-                at = Some((header, rules.get(&Target::of(&header).table.to_ascii_lowercase())));
-            }
-            (Item::Change(change), Some((header, rule))) => match rule {
-                None => out.add(header, &change),
-                Some(ShadowRule::Documents(name)) => out.add(&TableHeader { name, key: header.key }, &change),
-                Some(ShadowRule::Settings) if !is_version(&change) => out.add(header, &change),
-                Some(ShadowRule::Settings | ShadowRule::Dropped) => {}
-            },
-            (Item::Change(_), None) => {}
-        }
-    }
-    Ok(out.writer.take())
+    changeset.rewritten(&mut |out, header, change| match rules.get(&Target::of(&header).table.to_ascii_lowercase()) {
+        None => out.push(&header, &change),
+        Some(ShadowRule::Documents(name)) => out.push(&TableHeader { name, key: header.key }, &change),
+        Some(ShadowRule::Settings) if !is_version(&change) => out.push(&header, &change),
+        Some(ShadowRule::Settings | ShadowRule::Dropped) => {}
+    })
 }
 
 fn is_version(change: &Change<'_>) -> bool {

@@ -1,0 +1,200 @@
+//! Holds a changeset of any size in bounded memory. See docs/design/109-row-lists.md.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::collections::HashSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use maniac_changeset::{Change, Item, Reader, TableHeader, Target};
+use maniac_store::{SpillFile, Store, StoreError};
+
+use crate::error::Result;
+
+/// A piece is written to the file when it has this many bytes.
+const PIECE_BYTES: usize = 4 << 20;
+
+/// A changeset that is appended to, and read any number of times. All but its last piece are in a
+/// spill file. The default value has no store, and stays in memory.
+#[derive(Default)]
+pub struct Spool {
+    store: Option<Arc<Store>>,
+    file: Option<SpillFile>,
+    /// The byte ranges of the pieces in the file. Each piece is a changeset.
+    spilled: Vec<Range<usize>>,
+    tail: Vec<u8>,
+    sections: Vec<Section>,
+    /// True after a write has failed. Reading then fails, the first time with `failure`.
+    is_lost: bool,
+    failure: Cell<Option<StoreError>>,
+}
+
+/// Consecutive changes of one table.
+pub struct Section {
+    name: String,
+    key: Vec<u8>,
+    pub rows: usize,
+    /// True if a change has an old row.
+    pub has_old: bool,
+    /// True if a change has a new row.
+    pub has_new: bool,
+}
+
+impl Section {
+    pub fn header(&self) -> TableHeader<'_> {
+        TableHeader { name: &self.name, key: &self.key }
+    }
+}
+
+impl Spool {
+    /// Creates an empty spool that spills to the directory of `store`.
+    pub fn new(store: &Arc<Store>) -> Spool {
+        Spool { store: Some(store.clone()), ..Spool::default() }
+    }
+
+    /// Creates an empty spool that spills where this one does.
+    pub fn sibling(&self) -> Spool {
+        Spool { store: self.store.clone(), ..Spool::default() }
+    }
+
+    /// Copies a changeset that is in memory already.
+    pub fn in_memory(changeset: &[u8]) -> Result<Spool> {
+        let mut spool = Spool::default();
+        spool.extend(changeset).map(|()| spool)
+    }
+
+    pub fn sections(&self) -> &[Section] {
+        &self.sections
+    }
+
+    /// Returns the number of changes.
+    pub fn rows(&self) -> usize {
+        self.sections.iter().map(|section| section.rows).sum()
+    }
+
+    /// Returns the lower-case names of the tables.
+    pub fn tables(&self) -> HashSet<String> {
+        self.sections.iter().map(|section| Target::of(&section.header()).table.to_ascii_lowercase()).collect()
+    }
+
+    /// Appends a change. If the disk is full, the next read reports that.
+    pub fn push(&mut self, header: &TableHeader<'_>, change: &Change<'_>) {
+        self.begin(header);
+        let section = self.sections.last_mut().expect("a section has begun");
+        section.rows += 1;
+        section.has_old |= change.old.is_some();
+        section.has_new |= change.new.is_some();
+        self.tail.extend([change.op as u8, u8::from(change.indirect)]);
+        [change.old, change.new].iter().flatten().for_each(|record| self.tail.extend_from_slice(record.bytes()));
+        if self.tail.len() >= PIECE_BYTES
+            && let Some(store) = self.store.clone()
+        {
+            if !self.is_lost
+                && let Err(error) = self.spill(&store)
+            {
+                (self.is_lost, self.failure) = (true, Cell::new(Some(error)));
+            }
+            self.tail.clear();
+        }
+    }
+
+    fn begin(&mut self, header: &TableHeader<'_>) {
+        let is_new = self.sections.last().is_none_or(|section| section.header() != *header);
+        if is_new {
+            let (name, key) = (header.name.to_owned(), header.key.to_vec());
+            self.sections.push(Section { name, key, rows: 0, has_old: false, has_new: false });
+        }
+        if is_new || self.tail.is_empty() {
+            header.write(&mut self.tail);
+        }
+    }
+
+    fn spill(&mut self, store: &Arc<Store>) -> std::result::Result<(), StoreError> {
+        let (start, failed) = (self.spilled_bytes(), || StoreError::io(store.path(), "spill changes in"));
+        // The application of a followed file needs the same disk.
+        let _claim =
+            store.followed_file().path()?.map(|_| store.space_guard().admit(self.tail.len() as u64)).transpose()?;
+        let file = match &mut self.file {
+            Some(file) => file,
+            none => none.insert(SpillFile::create(store.path(), store.is_encrypted()).map_err(failed())?),
+        };
+        file.write(&self.tail, start as u64).map_err(failed())?;
+        self.spilled.push(start..start + self.tail.len());
+        Ok(())
+    }
+
+    fn spilled_bytes(&self) -> usize {
+        self.spilled.last().map_or(0, |piece| piece.end)
+    }
+
+    /// Appends a changeset.
+    pub fn extend(&mut self, changeset: &[u8]) -> Result<()> {
+        let mut reader = Reader::new(changeset);
+        while let Some(item) = reader.next() {
+            match (item?, reader.table()) {
+                (Item::Table(header), _) => self.begin(&header),
+                (Item::Change(change), Some(header)) => self.push(&header, &change),
+                (Item::Change(_), None) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the byte ranges of the pieces.
+    pub fn pieces(&self) -> impl Iterator<Item = Range<usize>> {
+        let start = self.spilled_bytes();
+        self.spilled.iter().cloned().chain(std::iter::once(start..start + self.tail.len()))
+    }
+
+    /// Reads a piece, or a part of one.
+    pub fn read(&self, range: Range<usize>) -> Result<Cow<'_, [u8]>> {
+        let Some(store) = &self.store else { return Ok(Cow::Borrowed(&self.tail[range])) };
+        let (start, failed) = (self.spilled_bytes(), StoreError::io(store.path(), "read spilled changes in"));
+        if self.is_lost {
+            let again = || failed(std::io::Error::other("an earlier write has failed"));
+            return Err(self.failure.take().unwrap_or_else(again).into());
+        }
+        let Some(file) = self.file.as_ref().filter(|_| range.start < start) else {
+            return Ok(Cow::Borrowed(&self.tail[range.start - start..range.end - start]));
+        };
+        let mut bytes = vec![0; range.len()];
+        file.read(&mut bytes, range.start as u64).map_err(failed)?;
+        Ok(Cow::Owned(bytes))
+    }
+
+    /// Passes `call` each change, with the header of its table.
+    pub fn for_each(&self, call: &mut dyn FnMut(TableHeader<'_>, Change<'_>)) -> Result<()> {
+        self.pieces().try_for_each(|piece| each(&self.read(piece)?, &mut *call))
+    }
+
+    /// Returns the changes that `is_wanted` accepts, as a changeset in memory.
+    pub fn select(&self, is_wanted: &mut dyn FnMut(&TableHeader<'_>, &Change<'_>) -> bool) -> Result<Vec<u8>> {
+        let mut selected = Spool::default();
+        self.for_each(&mut |header, change| {
+            if is_wanted(&header, &change) {
+                selected.push(&header, &change);
+            }
+        })?;
+        Ok(selected.tail)
+    }
+
+    /// Returns a new spool, with what `rewrite` appends to it for each change.
+    pub fn rewritten(&self, rewrite: &mut dyn FnMut(&mut Spool, TableHeader<'_>, Change<'_>)) -> Result<Spool> {
+        let mut out = self.sibling();
+        self.for_each(&mut |header, change| rewrite(&mut out, header, change))?;
+        Ok(out)
+    }
+}
+
+/// Passes `call` each change of a changeset in memory, with the header of its table.
+pub fn each<'c>(changeset: &'c [u8], mut call: impl FnMut(TableHeader<'c>, Change<'c>)) -> Result<()> {
+    let mut table = None;
+    for item in Reader::new(changeset) {
+        match (item?, table) {
+            (Item::Table(header), _) => table = Some(header),
+            (Item::Change(change), Some(header)) => call(header, change),
+            (Item::Change(_), None) => {}
+        }
+    }
+    Ok(())
+}
