@@ -42,8 +42,8 @@ pub use permissions::{
     access_for_copy, blocked_bits, hand_over, inherit_owner, is_exposed, limit_by_directories, process_access, restrict,
 };
 pub use process::{
-    ThreadClock, at_exit, duplicate_stderr, find_symbol, host_id, is_main_thread, lower_thread_priority, peek,
-    process_start_time, shorten_time_slice, thread_cpu_time,
+    ThreadClock, at_exit, duplicate_stderr, end_with_parent, find_symbol, host_id, is_main_thread,
+    lower_thread_priority, peek, prefer_for_oom_kill, process_start_time, shorten_time_slice, thread_cpu_time,
 };
 pub use reopen_guard::ReopenGuard;
 pub use signal::ignore_broken_pipes;

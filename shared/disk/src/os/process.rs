@@ -4,8 +4,11 @@ use std::ffi::{CStr, c_void};
 use std::fs;
 use std::io::Read;
 use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 use std::time::Duration;
 
+use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
 use rustix::time::{ClockId, clock_gettime};
 
 /// At this nice value, a thread gets a third of the CPU time of a competing thread (sched(7)).
@@ -72,6 +75,22 @@ pub fn at_exit(hook: extern "C" fn()) {
     // SAFETY: an `extern "C"` function cannot unwind. The extensions are never unloaded, so the
     // function still exists when the process exits.
     unsafe { libc::atexit(hook) };
+}
+
+/// Makes the kernel kill the command's process when the thread that has started it ends.
+pub fn end_with_parent(command: &mut Command) -> &mut Command {
+    let parent = getpid();
+    let request = move || {
+        set_parent_process_death_signal(Some(Signal::KILL))?;
+        if getppid() == Some(parent) { Ok(()) } else { Err(rustix::io::Errno::SRCH.into()) }
+    };
+    // SAFETY: the closure only makes system calls, and neither allocates nor takes a lock.
+    unsafe { command.pre_exec(request) }
+}
+
+/// Makes a process the kernel's first choice when memory runs out. Failures are ignored.
+pub fn prefer_for_oom_kill(process: u32) {
+    let _ = fs::write(format!("/proc/{process}/oom_score_adj"), "1000");
 }
 
 /// Returns a new descriptor for standard error. Writing to it takes no lock, and cannot reach a
