@@ -659,7 +659,7 @@ def a_replaced_directory():
     with Service("follow", "data/app.db") as follower:
         with follower.suspended():
             subprocess.run("mv data old && cp -a old data", shell=True, check=True)
-        assert follower.process.wait() == 4
+        assert follower.process.wait() == 4, follower.process.stderr.read()
 
 
 def a_deleted_store():

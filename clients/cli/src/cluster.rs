@@ -3,8 +3,10 @@
 use serde_json::json;
 
 use crate::args::{Cluster, Member, Node};
+use crate::config::Config;
 use crate::context::{Context, utf8};
 use crate::failure::{Failure, FailureKind, Result};
+use crate::serve;
 use crate::service::Service;
 
 pub fn run(context: &Context, command: Cluster) -> Result {
@@ -23,8 +25,10 @@ pub fn run(context: &Context, command: Cluster) -> Result {
             }
             session.print(context.output, "SELECT * FROM maniac_cluster", [])
         }
-        Cluster::Create(node) => Service { creates_cluster: true, ..service(node, None) }.run(context),
-        Cluster::Start { node, join } => service(node, join).run(context),
+        Cluster::Create(node) => {
+            serve::run(context, Config::of(Service { creates_cluster: true, ..service(node, None) }))
+        }
+        Cluster::Start { node, join } => serve::run(context, Config::of(service(node, join))),
         Cluster::Add { member: Member { store, id }, address, learner } => {
             let sql =
                 if learner { "SELECT maniac_cluster_add(?, ?, 'learner')" } else { "SELECT maniac_cluster_add(?, ?)" };

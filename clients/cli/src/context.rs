@@ -2,19 +2,21 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use maniac_base::Kind;
 use maniac_disk::Disk;
 use maniac_disk::os::{Os, access_for_copy};
 use serde_json::Value;
 use sqlite_maniac::rusqlite::types::ValueRef;
-use sqlite_maniac::rusqlite::{self, Connection, ErrorCode, Params, Row, Statement};
+use sqlite_maniac::rusqlite::{self, Connection, ErrorCode, InterruptHandle, Params, Row, Statement};
 use sqlite_maniac::{Branch, Database, store_of};
 
 use crate::args::{JsonObject, Selection};
 use crate::failure::{Failure, Result, at_path};
 use crate::output::{Output, abbreviated, object};
 use crate::signals;
+use crate::stop::Stop;
 
 /// The columns of Maniac's tables that contain JSON.
 const JSON_COLUMNS: [&str; 5] = ["tables", "key", "old", "new", "current"];
@@ -98,12 +100,17 @@ impl Context {
 /// do not depend on them. A caller that uses the application's tables needs `with_schema`.
 pub struct Session {
     connection: Connection,
+    _interrupt: Option<Arc<InterruptHandle>>,
 }
 
 impl Session {
     pub fn new(branch: Branch) -> Session {
-        signals::watch(&branch);
-        Session::uninterruptible(branch)
+        Session::uninterruptible(branch).watched()
+    }
+
+    /// Makes the stop of this thread interrupt the statements.
+    fn watched(self) -> Session {
+        Session { _interrupt: Some(Stop::current().watch(&self.connection)), ..self }
     }
 
     /// Returns a connection for short statements. Nothing of it remains after it is closed.
@@ -114,7 +121,7 @@ impl Session {
     fn ignoring_schema(connection: Connection) -> Session {
         // If this fails, the next statement reports the schema's error.
         let _ = connection.pragma_update(None, "writable_schema", true);
-        Session { connection }
+        Session { connection, _interrupt: None }
     }
 
     /// Makes statements fail if any part of the schema cannot be parsed.
@@ -126,9 +133,7 @@ impl Session {
     /// Returns a connection for the functions that need no open store.
     pub fn without_store(context: &Context) -> Result<Session> {
         sqlite_maniac::load()?;
-        let connection = Connection::open_in_memory()?;
-        signals::watch(&connection);
-        let session = Session { connection };
+        let session = Session { connection: Connection::open_in_memory()?, _interrupt: None }.watched();
         if let Some(path) = &context.keyfile {
             session.value("SELECT maniac_key(?)", [fs::read(path).map_err(at_path(path))?])?;
         }
@@ -138,8 +143,7 @@ impl Session {
     /// Returns a connection from which a store can be copied, even if the store is read-only.
     pub fn for_copying(database: &Database, Selection { branch, at }: &Selection) -> Result<Session> {
         sqlite_maniac::load()?;
-        let session = Session::ignoring_schema(Connection::open_in_memory()?);
-        signals::watch(&session.connection);
+        let session = Session::ignoring_schema(Connection::open_in_memory()?).watched();
         // SQLite attaches only a database that has the text encoding of the main one.
         let source = Session::uninterruptible(database.read(branch.as_deref(), at.as_deref())?);
         session.connection.pragma_update(None, "encoding", source.value("PRAGMA encoding", [])?.as_str())?;

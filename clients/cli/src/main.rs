@@ -1,9 +1,12 @@
 //! The `maniac` command. Each subcommand calls the SQL functions of the SQLite extension.
 
 mod args;
+mod bucket_note;
 mod cluster;
+mod config;
 mod context;
 mod failure;
+mod file_pattern;
 mod history;
 mod journal_mode;
 mod maintenance;
@@ -13,8 +16,11 @@ mod monitoring;
 mod output;
 mod publish;
 mod restore;
+mod serve;
 mod service;
+mod service_log;
 mod signals;
+mod stop;
 mod supervisor;
 mod sync;
 #[cfg(test)]
@@ -48,8 +54,8 @@ fn main() -> ExitCode {
 
 fn run(context: &Context, command: Command) -> Result {
     match command {
-        Command::Follow(args) => service::follow(context, args),
-        Command::Serve(args) => service::serve(context, &args),
+        Command::Follow(args) => serve::follow(context, args),
+        Command::Serve(args) => serve::serve(context, &args),
         Command::Import(args) => transfer::import(context, &args),
         Command::Export(args) => transfer::export(context, &args),
         Command::Backup(args) => transfer::backup(context, &args),

@@ -6,6 +6,7 @@ use maniac_monitor::{StoreStatus, store_problems};
 use serde_json::json;
 
 use crate::args::{Gc, Store};
+use crate::bucket_note;
 use crate::context::{Context, Session, utf8};
 use crate::failure::{Failure, FailureKind, Result};
 use crate::monitoring::SessionTables;
@@ -65,7 +66,9 @@ pub fn status(context: &Context, args: &Store) -> Result {
             format!("the store does not follow {file}: see `maniac follow --replace`"),
         ));
     }
-    Some(problems(&described).join("; "))
+    let mut problems = problems(&described);
+    problems.extend(bucket_note::read(database.path()).filter(|_| described.remote.is_null()));
+    Some(problems.join("; "))
         .filter(|all| !all.is_empty())
         .map_or(Ok(()), |all| Err(Failure::new(FailureKind::Problem, all)))
 }

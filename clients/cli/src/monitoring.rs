@@ -1,6 +1,7 @@
 //! Supplies the monitor with the system tables of the stores that the command has open.
 
 use std::cell::OnceCell;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -17,7 +18,7 @@ use crate::failure::{Failure, Result};
 type Rows = std::result::Result<Vec<Value>, maniac_monitor::Failure>;
 
 /// The `[dashboard]` of the configuration file. `docs/monitoring.md` describes the settings.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct DashboardConfig {
     address: Option<String>,
@@ -28,11 +29,16 @@ pub struct DashboardConfig {
 }
 
 impl DashboardConfig {
-    /// Returns the options of the server. Relative paths start at `directory`.
-    pub fn resolve(self, directory: &Path) -> ListenOptions {
-        let [token_file, tls_cert, tls_key] =
-            [self.token_file, self.tls_cert, self.tls_key].map(|path| path.map(|path| directory.join(path)));
-        ListenOptions { address: self.address, port: self.port.unwrap_or(DEFAULT_PORT), token_file, tls_cert, tls_key }
+    /// Makes relative paths start at `directory`.
+    pub fn resolve(&mut self, directory: &Path) {
+        for path in [&mut self.token_file, &mut self.tls_cert, &mut self.tls_key].into_iter().flatten() {
+            *path = directory.join(&*path);
+        }
+    }
+
+    pub fn options(&self) -> ListenOptions {
+        let DashboardConfig { address, port, token_file, tls_cert, tls_key } = self.clone();
+        ListenOptions { address, port: port.unwrap_or(DEFAULT_PORT), token_file, tls_cert, tls_key }
     }
 }
 
@@ -120,18 +126,49 @@ pub fn location(directory: &Path) -> String {
     std::path::absolute(directory).as_deref().unwrap_or(directory).display().to_string()
 }
 
-struct ServedStores(Vec<ServedStore>);
-
-impl Observer for ServedStores {
+impl Observer for ServedStore {
     fn stores(&self) -> Vec<Box<dyn StoreReader>> {
-        let readers = self.0.iter().cloned().map(|store| RequestReader { store, session: OnceCell::new() });
-        readers.map(|reader| -> Box<dyn StoreReader> { Box::new(reader) }).collect()
+        vec![Box::new(RequestReader { store: self.clone(), session: OnceCell::new() })]
+    }
+}
+
+/// Combines the observers of all services.
+#[derive(Clone, Default)]
+pub struct Observers(Arc<Mutex<Vec<Arc<dyn Observer>>>>);
+
+impl Observers {
+    pub fn replace(&self, observers: Vec<Arc<dyn Observer>>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = observers;
+    }
+
+    fn collect<T>(&self, read: fn(&dyn Observer) -> Vec<T>) -> Vec<T> {
+        let observers = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        observers.iter().flat_map(|observer| read(&**observer)).collect()
+    }
+}
+
+impl Observer for Observers {
+    fn stores(&self) -> Vec<Box<dyn StoreReader>> {
+        let mut seen = HashSet::new();
+        self.collect(Observer::stores).into_iter().filter(|store| seen.insert(store.location())).collect()
+    }
+
+    fn mirrors(&self) -> Vec<Value> {
+        self.collect(Observer::mirrors)
+    }
+
+    fn storage(&self) -> Vec<Value> {
+        self.collect(Observer::storage)
+    }
+
+    fn tiers(&self) -> Vec<Value> {
+        self.collect(Observer::tiers)
     }
 }
 
 /// Serves the dashboard, `/metrics` and `/healthz` until the server is dropped.
-pub fn start_server(options: &ListenOptions, stores: Vec<ServedStore>) -> Result<Server> {
-    let dashboard = Dashboard::start(ServedStores(stores))?;
+pub fn start_server(options: &ListenOptions, observers: Observers) -> Result<Server> {
+    let dashboard = Dashboard::start(observers)?;
     Server::start(options, move |request| dashboard.respond(request))
         .map_err(|error| Failure::new(error.kind, format!("[dashboard]: {error}")))
 }

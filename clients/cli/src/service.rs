@@ -1,39 +1,37 @@
-//! The subcommands that keep stores open until a signal: `follow` and `serve`.
+//! Keeps one store open: follows its file, runs its node, and uploads it.
 
-use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use maniac_base::Kind;
 use maniac_disk::threads;
-use maniac_http::ListenOptions;
+use maniac_monitor::Observer;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::Value;
 use sqlite_maniac::default_store;
 
-use crate::args::{Follow, JsonObject, Serve};
+use crate::args::JsonObject;
+use crate::bucket_note;
 use crate::context::{Context, Session, utf8};
 use crate::failure::{Failure, FailureKind, Result, at_path};
+use crate::file_pattern::FilePattern;
+use crate::journal_mode::enable_wal;
 use crate::maintenance::{describe, problems};
-use crate::monitoring::{DashboardConfig, ServedStore, location, start_server};
-use crate::signals;
-use crate::supervisor::{CHECK_INTERVAL, RETRY_DELAY, Supervised, supervise};
+use crate::monitoring::{ServedStore, location};
+use crate::service_log::{ProblemLog, log};
+use crate::supervisor::Supervised;
 use crate::transfer::options_text;
 
 /// The interval of the messages while a store takes long to close.
 const CLOSING_INTERVAL: Duration = Duration::from_secs(10);
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Config {
-    database: Vec<Service>,
-    dashboard: Option<DashboardConfig>,
-}
+const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 
 /// One `[[database]]` of the configuration file. `docs/command.md` describes the settings.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Service {
     pub file: Option<PathBuf>,
@@ -44,157 +42,25 @@ pub struct Service {
     pub remote: Option<String>,
     pub remote_options: Option<JsonObject>,
     pub cluster: Option<JsonObject>,
+    /// Present if `file` has wildcards.
+    #[serde(skip)]
+    pub pattern: Option<FilePattern>,
+    /// True if a pattern has matched the file, so that its deletion is not an error.
+    #[serde(skip)]
+    pub is_match: bool,
     #[serde(skip)]
     pub replaces: bool,
     #[serde(skip)]
-    pub creates_cluster: bool,
-    /// True if the start fails unless the file can be recorded at once.
+    pub enables_wal: bool,
     #[serde(skip)]
-    pub runs_once: bool,
-}
-
-pub fn follow(context: &Context, args: Follow) -> Result {
-    let Follow { file, store, replace, remote, options, retention, enable_wal, once } = args;
-    if enable_wal {
-        crate::journal_mode::enable_wal(&file)?;
-    }
-    let service = Service {
-        file: Some(file),
-        store,
-        retention,
-        remote,
-        remote_options: options,
-        replaces: replace,
-        runs_once: once,
-        ..Service::default()
-    };
-    if !once {
-        return service.run(context);
-    }
-    let session = service.start(context)?;
-    let status = describe(&session, &service.directory()?)?;
-    if !status.remote.is_null() {
-        session.wait_for_upload()?;
-    }
-    if let Some(corruption) = status.follower["corruption"].as_str() {
-        return Err(Failure::new(FailureKind::Problem, corruption));
-    }
-    let version = session.value("SELECT maniac_head()", [])?;
-    service.close(context, session);
-    context
-        .output
-        .done(&format!("{} has version {version}.", service.directory()?.display()), &json!({"version": version}))
-}
-
-pub fn serve(context: &Context, args: &Serve) -> Result {
-    let (services, dashboard) = read_config(&args.config)?;
-    if args.check {
-        return context
-            .output
-            .done(&format!("{} is valid.", args.config.display()), &json!({"databases": services.len()}));
-    }
-    // A signal must end the retries in order, even before any store is open.
-    drop(Session::without_store(context)?);
-    let mut served = Vec::new();
-    for service in &services {
-        let context = Context { keyfile: service.keyfile.clone().or(context.keyfile.clone()), ..*context };
-        let store = ServedStore::new(context.database(&service.directory()?), service.cluster.is_some());
-        served.push(Served { service, store, context, session: None, logged: Vec::new() });
-    }
-    let stores = served.iter().map(|served| served.store.clone()).collect();
-    let server = dashboard.map(|options| start_server(&options, stores)).transpose()?;
-    if let Some(server) = &server {
-        log(context, "info", "dashboard", &format!("listening at {}", server.url()));
-    }
-    supervise(served)
-}
-
-/// One database of `maniac serve`.
-struct Served<'a> {
-    service: &'a Service,
-    store: ServedStore,
-    context: Context,
-    /// It stays open after a failed start, so that a file is followed while its bucket is unusable.
-    session: Option<Session>,
-    /// The current problems, which have been logged.
-    logged: Vec<String>,
-}
-
-impl Supervised for Served<'_> {
-    fn start(&mut self) -> Result {
-        let session = match &self.session {
-            Some(session) => session,
-            None => self.session.insert(self.service.open(&self.context)?),
-        };
-        self.service.configure(session)?;
-        self.store.set_failure(None);
-        self.logged = self.service.announce(&self.context, session)?;
-        release_cache(session)
-    }
-
-    fn check(&mut self) -> Result {
-        self.session.iter().try_for_each(|session| self.service.check(&self.context, session, &mut self.logged))
-    }
-
-    fn report(&mut self, failure: Failure) {
-        self.service.log_problems(&self.context, vec![format!("{failure}; retrying")], &mut self.logged);
-        self.store.set_failure(Some(failure));
-    }
-
-    fn close(&mut self) {
-        self.session = None;
-    }
-
-    fn finish(self) -> Result {
-        if self.session.is_some() { self.service.record_last_commits(&self.context) } else { Ok(()) }
-    }
-}
-
-/// Frees the page cache that SQLite preallocates, which is much of an idle database's memory.
-fn release_cache(session: &Session) -> Result {
-    session.records("PRAGMA shrink_memory", []).map(drop)
-}
-
-pub fn read_config(path: &Path) -> Result<(Vec<Service>, Option<ListenOptions>)> {
-    let invalid = |reason: &dyn std::fmt::Display| Failure::new(Kind::Input, format!("{}: {reason}", path.display()));
-    let config: Config =
-        toml::from_str(&fs::read_to_string(path).map_err(at_path(path))?).map_err(|error| invalid(&error))?;
-    let (mut services, mut directories) = (config.database, HashSet::new());
-    for (number, service) in (1..).zip(&mut services) {
-        for relative in [&mut service.file, &mut service.store, &mut service.keyfile].into_iter().flatten() {
-            *relative = path.with_file_name("").join(&*relative);
-        }
-        for (_, pem) in service.cluster.iter_mut().flatten().filter(|(name, _)| name.starts_with("tls_")) {
-            *pem = pem
-                .as_str()
-                .map_or(pem.clone(), |relative| path.with_file_name("").join(relative).to_string_lossy().into());
-        }
-        let problem = match service {
-            Service { file: None, store: None, .. } => "needs `file`, a plain SQLite file, or `store`",
-            Service { file: Some(_), cluster: Some(_), .. } => "cannot both follow a `file` and belong to a `cluster`",
-            Service { remote: None, remote_options: Some(_), .. } => "has `remote_options`, but no `remote`",
-            _ if !directories.insert(location(&service.directory()?)) => "has the same store as an earlier one",
-            _ => continue,
-        };
-        return Err(invalid(&format!("[[database]] number {number} {problem}")));
-    }
-    let dashboard = config.dashboard.map(|dashboard| dashboard.resolve(&path.with_file_name("")));
-    dashboard
-        .iter()
-        .try_for_each(ListenOptions::validate)
-        .map_err(|error| invalid(&format!("[dashboard]: {error}")))?;
-    Ok((services, dashboard))
-}
-
-fn log(context: &Context, level: &str, subject: &str, message: &str) {
-    match context.output.json {
-        true => eprintln!("{}", json!({"level": level, "store": subject, "message": message})),
-        false => eprintln!("maniac: {level}: {subject}: {message}"),
-    }
+    pub creates_cluster: bool,
+    /// True if the process serves nothing else, and exits on an error that waiting cannot correct.
+    #[serde(skip)]
+    pub is_alone: bool,
 }
 
 impl Service {
-    fn directory(&self) -> Result<PathBuf> {
+    pub fn directory(&self) -> Result<PathBuf> {
         Ok(self
             .store
             .clone()
@@ -204,76 +70,83 @@ impl Service {
             .unwrap_or_default())
     }
 
-    /// Runs until a signal. Fails if the store cannot be started, unless a file waits for space.
-    pub fn run(&self, context: &Context) -> Result {
-        let mut logged = Vec::new();
-        let session = loop {
-            match self.start(context) {
-                Err(failure) if failure.is(Kind::Full) && self.file.is_some() => {
-                    self.log_problems(context, vec![format!("{failure}; retrying")], &mut logged);
-                    signals::sleep(RETRY_DELAY)?;
-                }
-                started => break started?,
-            }
-        };
-        let outcome = match self.watch(context, &session) {
-            _ if signals::check().is_err() => self.record_last_commits(context),
-            outcome => outcome,
-        };
-        self.close(context, session);
-        outcome
-    }
-
-    /// Closes the store, and logs messages while its last checkpoint or upload takes long.
-    fn close(&self, context: &Context, session: Session) {
-        let (context, store) = (context.clone(), self.directory().unwrap_or_default().display().to_string());
-        let (_closing, closed) = mpsc::channel::<()>();
-        // Without the thread, only the messages are missing.
-        let _ = threads::spawn("maniac-closing", move || {
-            while closed.recv_timeout(CLOSING_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                log(&context, "info", &store, "finishing the last checkpoint or upload");
-            }
-        });
-        drop(session);
-    }
-
-    /// Waits for the follower on a connection that the signal does not interrupt.
-    fn record_last_commits(&self, context: &Context) -> Result {
-        let Some(file) = &self.file else { return Ok(()) };
-        let session = Session::uninterruptible(context.database(&self.directory()?).branch("main")?);
-        Ok(session.connection().query_row("SELECT maniac_follow(?)", [utf8(file)?], |_| Ok(()))?)
-    }
-
-    fn start(&self, context: &Context) -> Result<Session> {
-        let (is_new, session) = (!self.directory()?.exists(), self.open(context)?);
-        match self.configure(&session) {
-            Ok(()) => Ok(session),
-            Err(failure) => {
-                if is_new {
-                    session.discard_if_empty(&self.directory()?);
-                }
-                Err(failure)
-            }
+    /// Returns the settings for one file of the pattern.
+    pub fn for_match(&self, relative: &Path) -> Service {
+        let name = percent_encode(relative.as_os_str().as_encoded_bytes(), ESCAPED_IN_URL);
+        Service {
+            file: self.pattern.as_ref().map(|pattern| pattern.directory.join(relative)),
+            store: self.store.as_ref().map(|stores| stores.join(relative).with_added_extension("maniac")),
+            remote: self.remote.as_ref().map(|url| format!("{}/{name}", url.trim_end_matches('/'))),
+            pattern: None,
+            is_match: true,
+            ..self.clone()
         }
+    }
+
+    /// Records and uploads the file's current state, and returns its version.
+    pub fn run_once(&self, context: &Context) -> Result<Value> {
+        let directory = self.directory()?;
+        let (is_new, session) = (!directory.exists(), self.open(context)?);
+        let started = self.record(&session).and_then(|()| self.configure(&session));
+        if let Err(failure) = started.and_then(|()| self.connect(&session)) {
+            if is_new {
+                session.discard_if_empty(&directory);
+            }
+            return Err(failure);
+        }
+        let status = describe(&session, &directory)?;
+        if !status.remote.is_null() {
+            session.wait_for_upload()?;
+        }
+        if let Some(corruption) = status.follower["corruption"].as_str() {
+            return Err(Failure::new(FailureKind::Problem, corruption));
+        }
+        let version = session.value("SELECT maniac_head()", [])?;
+        close(context, &directory, session);
+        Ok(version)
+    }
+
+    /// Returns the error for a file that does not exist.
+    fn missing_file(&self) -> Option<Failure> {
+        let file = self.file.as_ref()?;
+        file.metadata().map_err(at_path(file)).err().filter(|failure| failure.is(Kind::NotFound))
     }
 
     fn open(&self, context: &Context) -> Result<Session> {
         let database = context.database(&self.directory()?);
+        if let Some(parent) = database.path().parent().filter(|_| self.is_match) {
+            fs::create_dir_all(parent).map_err(at_path(parent))?;
+        }
         match &self.file {
+            Some(file) if self.enables_wal => enable_wal(file).and_then(|()| context.create_for(file, database.path())),
             Some(file) => context.create_for(file, database.path()),
             None if self.creates_cluster || self.cluster.as_ref().is_some_and(|node| node.contains_key("join")) => {
                 Ok(Session::new(database.create()?))
             }
-            None => Ok(Session::new(context.locate(database.path())?.branch("main")?)),
+            None => self.open_existing(context),
         }
     }
 
-    /// Applies the settings. Repeating it has no further effect.
+    fn open_existing(&self, context: &Context) -> Result<Session> {
+        Ok(Session::new(context.locate(&self.directory()?)?.branch("main")?))
+    }
+
+    /// Starts to follow the file, and waits until its commits are recorded.
+    fn record(&self, session: &Session) -> Result {
+        let Some(file) = &self.file else { return Ok(()) };
+        let sql = if self.replaces { "SELECT maniac_follow(?, 'replace')" } else { "SELECT maniac_follow(?)" };
+        session.value(sql, [utf8(file)?]).map(drop)
+    }
+
+    /// Like `record`, but ignores a failure if the follower keeps trying and may overcome it.
+    fn follow(&self, session: &Session) -> Result {
+        let Err(failure) = self.record(session) else { return Ok(()) };
+        let is_running = || session.value("SELECT state != 'stopped' FROM maniac_follower", []).is_ok_and(|is| is == 1);
+        if (failure.is(Kind::Busy) || failure.is(Kind::Full)) && is_running() { Ok(()) } else { Err(failure) }
+    }
+
+    /// Starts the node, and sets the retention.
     fn configure(&self, session: &Session) -> Result {
-        if let Some(file) = &self.file {
-            let sql = if self.replaces { "SELECT maniac_follow(?, 'replace')" } else { "SELECT maniac_follow(?)" };
-            self.follow(session, file, sql)?;
-        }
         if let Some(node) = options_text(self.cluster.as_ref()) {
             let sql =
                 if self.creates_cluster { "SELECT maniac_cluster_create(?)" } else { "SELECT maniac_cluster_start(?)" };
@@ -282,69 +155,222 @@ impl Service {
         if self.retention.is_some() || self.max_size.is_some() {
             session.value("SELECT maniac_retain(?, ?)", (&self.retention, &self.max_size))?;
         }
-        if let Some(url) = &self.remote {
-            session.value("SELECT maniac_remote(?, ?)", (url, options_text(self.remote_options.as_ref())))?;
+        Ok(())
+    }
+
+    /// Starts the uploads.
+    fn connect(&self, session: &Session) -> Result {
+        let Some(url) = &self.remote else { return Ok(()) };
+        session.value("SELECT maniac_remote(?, ?)", (url, options_text(self.remote_options.as_ref()))).map(drop)
+    }
+}
+
+/// The step at which the start of a database stands.
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    AwaitingFile,
+    Opening,
+    Connecting,
+    Running,
+}
+
+/// A database under the supervisor.
+pub struct DatabaseService {
+    service: Service,
+    context: Context,
+    store: ServedStore,
+    log: ProblemLog,
+    stage: Stage,
+    /// True if the store did not exist before this service.
+    is_new: bool,
+    /// It stays open after a failed start, so that a file is followed while its bucket is unusable.
+    session: Option<Session>,
+}
+
+impl DatabaseService {
+    pub fn new(context: &Context, service: Service) -> Result<DatabaseService> {
+        let context = Context { keyfile: service.keyfile.clone().or(context.keyfile.clone()), ..*context };
+        let directory = service.directory()?;
+        Ok(DatabaseService {
+            store: ServedStore::new(context.database(&directory), service.cluster.is_some()),
+            log: ProblemLog::new(&context, directory.display().to_string()),
+            stage: Stage::Opening,
+            is_new: !directory.exists(),
+            session: None,
+            service,
+            context,
+        })
+    }
+
+    /// Returns true if waiting may correct a failure of the current stage.
+    fn may_pass(&self, failure: &Failure) -> bool {
+        match self.stage {
+            Stage::AwaitingFile => true,
+            Stage::Opening => failure.is(Kind::Full) && self.service.file.is_some(),
+            Stage::Connecting => !failure.is(Kind::Input),
+            Stage::Running => false,
+        }
+    }
+
+    /// Connects to the bucket. Until that succeeds, `maniac status` shows why it has not.
+    fn connect(&self, session: &Session) -> Result {
+        let directory = self.service.directory()?;
+        let connected = self.service.connect(session);
+        match &connected {
+            Ok(()) => bucket_note::remove(&directory),
+            Err(failure) => bucket_note::write(&directory, &failure.message),
+        }
+        connected
+    }
+
+    fn start_on(&mut self, session: &Session) -> Result {
+        let directory = self.service.directory()?;
+        self.service.follow(session)?;
+        self.service.configure(session)?;
+        self.stage = Stage::Connecting;
+        if self.service.remote.is_some() && bucket_note::read(&directory).is_none() {
+            bucket_note::write(&directory, "the bucket has not answered");
+        }
+        self.connect(session)?;
+        (self.stage, self.service.replaces) = (Stage::Running, false);
+        self.store.set_failure(None);
+        release_cache(session)?;
+        let (error, version) =
+            ("SELECT max(last_error) FROM maniac_follower", session.value("SELECT maniac_head()", [])?);
+        match (&self.service.file, session.value(error, [])?) {
+            (Some(_), Value::String(error)) => self.log.set(vec![error]),
+            (Some(file), _) => self.log.started(&format!("following {} at version {version}", file.display())),
+            (None, _) => self.log.started(&format!("running at version {version}")),
         }
         Ok(())
     }
 
-    /// Calls `maniac_follow`. Ignores a failure if the follower keeps trying and may overcome it.
-    fn follow(&self, session: &Session, file: &Path, sql: &str) -> Result {
-        let Err(failure) = session.value(sql, [utf8(file)?]) else { return Ok(()) };
-        let is_running = || session.value("SELECT state != 'stopped' FROM maniac_follower", []).is_ok_and(|is| is == 1);
-        let may_pass = failure.is(Kind::Busy) || failure.is(Kind::Full);
-        if may_pass && !self.runs_once && is_running() { Ok(()) } else { Err(failure) }
+    /// Closes the store, and fails unless its bucket then has all its versions.
+    fn close_uploaded(&mut self, session: Session) -> Result {
+        // In a cluster, the leader answers for the bucket.
+        const DUE: &str = "SELECT (SELECT latest_version FROM maniac_store, maniac_remote \
+                           WHERE NOT EXISTS (SELECT 1 FROM maniac_cluster WHERE role = 'leader' AND NOT is_local))";
+        let directory = self.service.directory()?;
+        let due = session.value(DUE, [])?.as_i64();
+        let uploaded = due.map(|due| session.value("SELECT maniac_wait_remote(?, '2 seconds')", [due]));
+        // Closing waits for as long as the upload makes progress.
+        close(&self.context, &directory, (session, self.session.take()));
+        match uploaded {
+            Some(Err(failure)) if failure.is(Kind::Busy) => {}
+            uploaded => return uploaded.transpose().map(drop),
+        }
+        let remote = describe(&Session::new(self.context.locate(&directory)?.read(None, None)?), &directory)?.remote;
+        if remote["version"].as_i64() >= due {
+            return Ok(());
+        }
+        let message = format!(
+            "the versions after {} are only in {}: {}. Keep that directory, and run the command again",
+            remote["version"],
+            directory.display(),
+            remote["last_error"].as_str().unwrap_or("the bucket does not answer"),
+        );
+        Err(Failure::new(Kind::Unavailable, message))
+    }
+}
+
+impl Supervised for DatabaseService {
+    fn name(&self) -> String {
+        // The default store's path may change when the file appears, because links are resolved.
+        let beside = self.service.file.as_ref().map(|file| file.with_added_extension("maniac"));
+        location(&self.service.store.clone().or(beside).unwrap_or_default())
     }
 
-    /// Returns after a signal, or if the store is gone.
-    fn watch(&self, context: &Context, session: &Session) -> Result {
-        let mut logged = self.announce(context, session)?;
-        loop {
-            signals::sleep(CHECK_INTERVAL)?;
-            self.check(context, session, &mut logged)?;
-        }
+    fn settings(&self) -> String {
+        format!("{:?}", self.service)
     }
 
-    /// Logs the start, or the error that keeps the follower from starting. Returns the latter.
-    fn announce(&self, context: &Context, session: &Session) -> Result<Vec<String>> {
-        if self.file.is_some()
-            && let Some(error) = session.value("SELECT max(last_error) FROM maniac_follower", [])?.as_str()
-        {
-            self.log(context, "error", error);
-            return Ok(vec![error.to_owned()]);
+    fn observer(&self) -> Arc<dyn Observer> {
+        Arc::new(self.store.clone())
+    }
+
+    fn start(&mut self) -> Result {
+        if let Some(failure) = self.service.missing_file() {
+            self.stage = Stage::AwaitingFile;
+            // The store may have the only copy of the lost file's last commits, and uploads them.
+            self.session = self.session.take().or_else(|| self.service.open_existing(&self.context).ok());
+            return Err(failure);
         }
-        let version = session.value("SELECT maniac_head()", [])?;
-        let what = self.file.as_ref().map_or("running".to_owned(), |file| format!("following {}", file.display()));
-        self.log(context, "info", &format!("{what} at version {version}"));
-        Ok(Vec::new())
+        if std::mem::replace(&mut self.stage, Stage::Opening) == Stage::AwaitingFile {
+            // A restore may have replaced the store.
+            self.session = None;
+        }
+        let session = self.session.take().map_or_else(|| self.service.open(&self.context), Ok)?;
+        let started = self.start_on(&session);
+        self.session = Some(session);
+        started
     }
 
     /// Logs the store's problems, and fails if it is gone.
-    fn check(&self, context: &Context, session: &Session, logged: &mut Vec<String>) -> Result {
-        let status = describe(session, &self.directory()?)?;
-        if let Some(file) = self.file.as_ref().filter(|_| status.follower["state"] == "stopped") {
+    fn check(&mut self) -> Result {
+        let Some(session) = &self.session else { return Ok(()) };
+        let (status, follows) = (describe(session, &self.service.directory()?)?, self.service.file.is_some());
+        if follows && status.follower["state"] == "stopped" {
             // A standby takes over at once. A follower that has ended starts again, or names the reason.
-            return self.follow(session, file, "SELECT maniac_follow(?)");
-        } else if self.file.is_some() && status.follower.is_null() && status.failure.is_none() {
+            return self.service.follow(session);
+        } else if follows && status.follower.is_null() && status.failure.is_none() {
             return Err(Failure::new(Kind::NotFound, "the store was deleted, or has stopped following its file"));
         }
-        self.log_problems(context, problems(&status), logged);
+        self.log.set(problems(&status));
         release_cache(session)
     }
 
-    /// Logs problems when they begin and end.
-    fn log_problems(&self, context: &Context, current: Vec<String>, logged: &mut Vec<String>) {
-        current
-            .iter()
-            .filter(|problem| !logged.contains(problem))
-            .for_each(|problem| self.log(context, "error", problem));
-        if current.is_empty() && !logged.is_empty() {
-            self.log(context, "info", "recovered");
+    fn report(&mut self, failure: Failure) -> Result {
+        if self.service.is_alone && !self.may_pass(&failure) {
+            if let Some(session) = self.session.take().filter(|_| self.is_new) {
+                session.discard_if_empty(&self.service.directory()?);
+            }
+            return Err(failure);
         }
-        *logged = current;
+        self.log.set(vec![format!("{failure}; retrying")]);
+        self.store.set_failure(Some(failure));
+        Ok(())
     }
 
-    fn log(&self, context: &Context, level: &str, message: &str) {
-        log(context, level, &self.directory().unwrap_or_default().display().to_string(), message);
+    fn close(&mut self) {
+        self.session = None;
     }
+
+    /// Records and uploads the last commits, on a connection that the stop does not interrupt.
+    fn finish(mut self: Box<Self>) -> Result {
+        let (service, missing) = (&self.service, self.service.missing_file());
+        let (has_file, has_store) = (service.file.is_some() && missing.is_none(), service.directory()?.exists());
+        if !has_file && !has_store && (self.session.is_none() || service.is_match) {
+            return Ok(());
+        }
+        let is_first = has_file && matches!(self.stage, Stage::AwaitingFile | Stage::Opening);
+        let session = if is_first { service.open(&self.context)? } else { service.open_existing(&self.context)? };
+        let recorded = match missing {
+            Some(_) if service.is_match => Ok(()),
+            Some(failure) => Err(failure),
+            None if is_first => service.record(&session).and_then(|()| service.configure(&session)),
+            None => service.record(&session),
+        };
+        if self.stage != Stage::Running && (recorded.is_ok() || !is_first) {
+            self.connect(&session)?;
+        }
+        self.close_uploaded(session).and(recorded)
+    }
+}
+
+/// Closes a store, and logs messages while its last checkpoint or upload takes long.
+fn close<Sessions>(context: &Context, directory: &Path, sessions: Sessions) {
+    let (context, store) = (context.clone(), directory.display().to_string());
+    let (_closing, closed) = mpsc::channel::<()>();
+    // Without the thread, only the messages are missing.
+    let _ = threads::spawn("maniac-closing", move || {
+        while closed.recv_timeout(CLOSING_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            log(&context, "info", &store, "finishing the last checkpoint or upload");
+        }
+    });
+    drop(sessions);
+}
+
+/// Frees the page cache that SQLite preallocates, which is much of an idle database's memory.
+fn release_cache(session: &Session) -> Result {
+    session.records("PRAGMA shrink_memory", []).map(drop)
 }

@@ -1,62 +1,67 @@
-//! Turns SIGINT, SIGTERM and SIGHUP into interrupts of the running statements.
+//! Receives signals. By default, SIGINT, SIGTERM and SIGHUP request the [`Stop`] of the process.
 //!
 //! The command then closes its stores in order. A second signal ends the process at once, which is
 //! as safe for a store as a crash.
 
-use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
-use std::thread;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
 use maniac_disk::threads;
-use sqlite_maniac::rusqlite::{Connection, InterruptHandle};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::{Handle, Signals};
 
 use crate::failure::{Failure, INTERRUPTED, Result};
+use crate::stop::{self, Stop};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Earlier signals repeat the first one, as when `timeout` signals a process and then its group.
 const REPEAT_DELAY: Duration = Duration::from_millis(500);
 
-static FIRST_SIGNAL: OnceLock<Instant> = OnceLock::new();
-static CONNECTIONS: Mutex<Vec<InterruptHandle>> = Mutex::new(Vec::new());
-/// Wakes the sleeping threads. It belongs to the mutex of `CONNECTIONS`.
-static SIGNALLED: Condvar = Condvar::new();
+type Handler = Arc<dyn Fn(i32) + Send + Sync>;
+
+static RECEIVER: OnceLock<Handle> = OnceLock::new();
+static HANDLERS: Mutex<BTreeMap<i32, Handler>> = Mutex::new(BTreeMap::new());
+
+pub fn install() -> Result {
+    let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
+    RECEIVER.get_or_init(|| signals.handle());
+    threads::spawn("maniac-stop", stop::interrupt_connections)?;
+    threads::spawn("maniac-signal", move || {
+        for number in &mut signals {
+            let handler = HANDLERS.lock().unwrap_or_else(PoisonError::into_inner).get(&number).cloned();
+            handler.map_or_else(stop_process, |handler| handler(number));
+        }
+    })?;
+    Ok(())
+}
 
 #[allow(clippy::disallowed_methods, reason = "the command owns its process")]
-pub fn install() -> Result {
-    let on_signal = || {
-        let has_connections = !CONNECTIONS.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
-        if FIRST_SIGNAL.get_or_init(Instant::now).elapsed() > REPEAT_DELAY || !has_connections {
-            std::process::exit(INTERRUPTED.into());
-        }
-        // An interrupt affects only a running statement, so it is repeated.
-        let repeater = threads::spawn("maniac-signal", || {
-            loop {
-                CONNECTIONS.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(InterruptHandle::interrupt);
-                SIGNALLED.notify_all();
-                thread::sleep(POLL_INTERVAL);
-            }
-        });
-        if repeater.is_err() {
-            std::process::exit(INTERRUPTED.into());
-        }
-    };
-    ctrlc::set_handler(on_signal).map_err(|error| Failure::new(Kind::Unavailable, error))
+fn stop_process() {
+    static FIRST_SIGNAL: OnceLock<Instant> = OnceLock::new();
+    if FIRST_SIGNAL.get_or_init(Instant::now).elapsed() > REPEAT_DELAY || !stop::has_watched() {
+        std::process::exit(INTERRUPTED.into());
+    }
+    Stop::current().request();
 }
 
-/// Makes a signal interrupt the connection's statements.
-pub fn watch(connection: &Connection) {
-    CONNECTIONS.lock().unwrap_or_else(PoisonError::into_inner).push(connection.get_interrupt_handle());
+/// Replaces the action of these signals. All handlers run on one ordinary thread.
+pub fn handle(numbers: &[i32], handler: impl Fn(i32) + Send + Sync + 'static) -> Result {
+    let handler: Handler = Arc::new(handler);
+    for &number in numbers {
+        HANDLERS.lock().unwrap_or_else(PoisonError::into_inner).insert(number, handler.clone());
+        RECEIVER.get().expect("main has installed the receiver").add_signal(number)?;
+    }
+    Ok(())
 }
 
-/// Fails after a signal.
+/// Fails once this thread's stop has been requested.
 pub fn check() -> Result {
-    if FIRST_SIGNAL.get().is_some() { Err(Failure::new(Kind::Interrupted, "stopped by a signal")) } else { Ok(()) }
+    if Stop::current().is_requested() { Err(Failure::new(Kind::Interrupted, "stopped by a signal")) } else { Ok(()) }
 }
 
-/// Sleeps, and fails as soon as a signal arrives.
+/// Sleeps, and fails as soon as this thread's stop is requested.
 pub fn sleep(duration: Duration) -> Result {
-    let connections = CONNECTIONS.lock().unwrap_or_else(PoisonError::into_inner);
-    drop(SIGNALLED.wait_timeout_while(connections, duration, |_| check().is_ok()));
+    Stop::current().sleep(duration);
     check()
 }

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use sqlite_maniac::rusqlite::{self, ffi};
 
 use crate::args::Args;
+use crate::config::Config;
 use crate::failure::{Failure, FailureKind};
 use crate::output::{object, text};
-use crate::service::read_config;
 
 #[test]
 fn the_arguments_are_consistent() {
@@ -55,7 +55,7 @@ fn a_configuration_is_checked_and_its_paths_start_beside_it() {
     let read = |settings: &str| {
         let path = directory.path().join("maniac.toml");
         std::fs::write(&path, format!("[[database]]\n{settings}")).unwrap();
-        read_config(&path).map(|(mut services, _)| services.remove(0))
+        Config::read(&path).map(|mut config| config.database.remove(0))
     };
     for (settings, reason) in [
         ("", "number 1 needs `file`"),
@@ -65,7 +65,7 @@ fn a_configuration_is_checked_and_its_paths_start_beside_it() {
         ("store = 'a'\n[[database]]\nstore = './a'", "number 2 has the same store"),
         ("store = 'a'\n[dashboard]\naddress = '0.0.0.0'", "[dashboard]: "),
     ] {
-        let failure = read(settings).err().expect(settings);
+        let failure = read(settings).expect_err(settings);
         assert!(failure.message.contains(reason), "{failure}");
     }
     let service = read("store = 'a'\nkeyfile = '/k'\ncluster = { tls_ca = 'ca', listen = 'x' }").unwrap();

@@ -1,0 +1,96 @@
+//! Reads and checks the configuration file. `docs/command.md` describes the settings.
+
+use std::collections::HashSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use maniac_base::{Kind, duration, size};
+use serde::Deserialize;
+
+use crate::context::is_url;
+use crate::failure::{Failure, Result, at_path};
+use crate::file_pattern::FilePattern;
+use crate::monitoring::{DashboardConfig, location};
+use crate::service::Service;
+
+/// Everything that one process serves.
+#[derive(Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    /// The file that a reload reads.
+    #[serde(skip)]
+    pub path: Option<PathBuf>,
+    #[serde(default)]
+    pub database: Vec<Service>,
+    pub dashboard: Option<DashboardConfig>,
+}
+
+impl Config {
+    /// Returns the configuration of a command that runs one database, and exits on a lasting error.
+    pub fn of(service: Service) -> Config {
+        Config { database: vec![Service { is_alone: true, ..service }], ..Config::default() }
+    }
+
+    pub fn read(path: &Path) -> Result<Config> {
+        let invalid = |reason: String| Failure::new(Kind::Input, format!("{}: {reason}", path.display()));
+        let text = fs::read_to_string(path).map_err(at_path(path))?;
+        let mut config: Config = toml::from_str(&text).map_err(|error| {
+            // The error's own text quotes the line, which may have a password.
+            let line = text.bytes().take(error.span().unwrap_or_default().start).filter(|byte| *byte == b'\n').count();
+            invalid(format!("line {}: {}", line + 1, error.message()))
+        })?;
+        if !text.parse::<toml::Table>().is_ok_and(|sections| sections.values().any(toml::Value::is_array)) {
+            return Err(invalid("there is nothing to serve: add a [[database]]".into()));
+        }
+        config.resolve(&path.with_file_name("")).map_err(invalid)?;
+        Ok(Config { path: Some(path.to_owned()), ..config })
+    }
+
+    /// Makes relative paths start at `directory`, and checks the settings.
+    fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
+        let mut stores = HashSet::new();
+        for (number, service) in (1..).zip(&mut self.database) {
+            resolve_database(service, directory, &mut stores)
+                .map_err(|problem| format!("[[database]] number {number} {problem}"))?;
+        }
+        if let Some(dashboard) = &mut self.dashboard {
+            dashboard.resolve(directory);
+            dashboard.options().validate().map_err(|error| format!("[dashboard]: {error}"))?;
+        }
+        Ok(())
+    }
+}
+
+fn resolve_database(
+    service: &mut Service,
+    directory: &Path,
+    stores: &mut HashSet<String>,
+) -> std::result::Result<(), String> {
+    if let Some(file) = &service.file {
+        service.pattern =
+            FilePattern::parse(directory, file).map_err(|error| format!("has an invalid `file`: {error}"))?;
+    }
+    for relative in [&mut service.file, &mut service.store, &mut service.keyfile].into_iter().flatten() {
+        *relative = directory.join(&*relative);
+    }
+    for (_, pem) in service.cluster.iter_mut().flatten().filter(|(name, _)| name.starts_with("tls_")) {
+        *pem = pem.as_str().map_or(pem.clone(), |relative| directory.join(relative).to_string_lossy().into());
+    }
+    let is_retention = |text: &str| text.parse::<u64>().is_ok() || duration::parse(text).is_some();
+    let is_size = |text: &str| text.eq_ignore_ascii_case("default") || size::parse(text).is_ok();
+    let problem = match &*service {
+        Service { file: None, store: None, .. } => "needs `file`, a plain SQLite file, or `store`",
+        Service { file: Some(_), cluster: Some(_), .. } => "cannot both follow a `file` and belong to a `cluster`",
+        Service { remote: None, remote_options: Some(_), .. } => "has `remote_options`, but no `remote`",
+        Service { remote: Some(url), .. } if !is_url(url) => "needs a `remote` such as \"s3://bucket/prefix\"",
+        Service { retention: Some(text), .. } if !is_retention(text.trim()) => {
+            "needs a `retention` such as \"30 days\""
+        }
+        Service { max_size: Some(text), .. } if !is_size(text.trim()) => "needs a `max_size` such as \"50 GB\"",
+        _ if !stores.insert(location(&service.directory().map_err(|failure| failure.message)?)) => {
+            "has the same store as an earlier one"
+        }
+        _ => return Ok(()),
+    };
+    Err(problem.to_owned())
+}

@@ -1,0 +1,46 @@
+//! Writes the messages of services to standard error.
+
+use std::io::Write;
+
+use serde_json::json;
+
+use crate::context::Context;
+
+pub fn log(context: &Context, level: &str, subject: &str, message: &str) {
+    let line = match context.output.json {
+        true => format!("{}\n", json!({"level": level, "store": subject, "message": message})),
+        false => format!("maniac: {level}: {subject}: {message}\n"),
+    };
+    // A service must outlive the reader of its log.
+    let _ = std::io::stderr().write_all(line.as_bytes());
+}
+
+/// Logs the problems of one service when they begin and end.
+pub struct ProblemLog {
+    context: Context,
+    subject: String,
+    current: Vec<String>,
+}
+
+impl ProblemLog {
+    pub fn new(context: &Context, subject: String) -> ProblemLog {
+        ProblemLog { context: context.clone(), subject, current: Vec::new() }
+    }
+
+    /// Logs that the service has started, which ends its problems.
+    pub fn started(&mut self, message: &str) {
+        log(&self.context, "info", &self.subject, message);
+        self.current.clear();
+    }
+
+    /// Replaces the current problems.
+    pub fn set(&mut self, problems: Vec<String>) {
+        for problem in problems.iter().filter(|problem| !self.current.contains(problem)) {
+            log(&self.context, "error", &self.subject, problem);
+        }
+        if problems.is_empty() && !self.current.is_empty() {
+            self.started("recovered");
+        }
+        self.current = problems;
+    }
+}
