@@ -24,7 +24,7 @@ fn count(requests: &[String], word: &str) -> usize {
 fn a_commit_takes_one_request_and_an_idle_store_none() {
     let bucket = Bucket::new("cheap");
     let mut writer = writer(&bucket, "SELECT 1");
-    assert_eq!(count(&bucket.proxy.requests(), "list"), 0);
+    assert_eq!(count(&bucket.proxy.requests(), "list"), 1, "a prefix without a root may still have a history");
     for _ in 0..10 {
         writer.text(COMMIT);
     }

@@ -31,7 +31,8 @@ pub enum RemoteError {
     /// The bucket has commits that the store lacks or cannot compare.
     #[error(
         "{url} has versions up to {remote_version}, and this store has diverged from them or lacks the \
-         history to check. Choose another prefix, or restore from this one with maniac_restore"
+         history to check. Restore from the prefix, or set its history aside with `maniac backup --replace` or \
+         maniac_remote(url, options, 'replace')"
     )]
     Diverged { url: String, remote_version: Version },
     /// Another copy of the store has become the bucket's writer.
@@ -40,6 +41,9 @@ pub enum RemoteError {
          maniac_remote('{url}') takes it back if this copy has all of the bucket's commits"
     )]
     Fenced { url: String, remote_version: Version },
+    /// A service with another copy of the store holds the lease.
+    #[error("{holder} holds the lease of {url}: stop that instance, or choose another prefix")]
+    Leased { url: String, holder: String },
     /// The root or the store changed during an upload. A retry may succeed.
     #[error("another process uploads to {url} at the same time: try again later")]
     ConcurrentUpload { url: String },
@@ -90,7 +94,9 @@ impl RemoteError {
             RemoteError::Corrupt { .. } | RemoteError::Incomplete { .. } => Kind::Corrupt,
             RemoteError::NewerFormat { .. } => Kind::NewerFormat,
             RemoteError::Interrupted { .. } => Kind::Interrupted,
-            RemoteError::ConcurrentUpload { .. } | RemoteError::NotUploaded { .. } => Kind::Busy,
+            RemoteError::ConcurrentUpload { .. } | RemoteError::Leased { .. } | RemoteError::NotUploaded { .. } => {
+                Kind::Busy
+            }
             RemoteError::BadUrl { .. }
             | RemoteError::BadOptions { .. }
             | RemoteError::AnotherStore { .. }

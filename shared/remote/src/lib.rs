@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The objects hold the bytes of the store's files, compressed where that pays, so an encrypted
-//! store stays encrypted. Only the root is ever modified. Store files are accessed through
-//! [`maniac_disk::Disk`], which lets tests simulate crashes.
+//! store stays encrypted. Only the root and the lease are ever modified. Store files are accessed
+//! through [`maniac_disk::Disk`], which lets tests simulate crashes.
 
 #![warn(missing_docs)]
 
@@ -31,8 +31,11 @@ pub use client::runtime::new_runtime;
 pub use error::RemoteError;
 pub use restore::replica::{is_url, replica, replica_failure};
 pub use restore::staging::restore;
+pub use upload::aside::{History, histories};
 pub use upload::background::{
     adopt, collect_garbage, connect, disconnect, finish, resume, transfer_progress, verify, wait,
 };
+pub use upload::divergence::{Comparison, compare, upload_aside};
 pub use upload::garbage::BucketGarbage;
+pub use upload::lease::{Lease, LeaseState};
 pub use upload::verify::Verification;

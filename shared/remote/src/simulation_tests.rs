@@ -110,7 +110,7 @@ impl Machine {
         let store = self.source();
         if store.upload_state().remote().unwrap().is_none() {
             assert_eq!(*acknowledged, Version(0), "the bucket setting was lost");
-            connect_bucket(&store, self.bucket(), &|| true).unwrap();
+            connect_bucket(&store, self.bucket(), false, &|| true).unwrap();
         }
         loop {
             if store.head().0.is_multiple_of(2) {
@@ -327,7 +327,7 @@ fn an_upload_that_panics_is_reported_and_starts_again() {
     let (directory, options) = (tempfile::tempdir().unwrap(), OpenOptions { create: true, ..OpenOptions::default() });
     let store = Store::open_on(files::host_disk(), &directory.path().join("s.maniac"), options).unwrap();
     commit(&store, Version(1));
-    crate::connect(&store, &format!("file://{}/bucket", directory.path().display()), "", &|| true).unwrap();
+    crate::connect(&store, &format!("file://{}/bucket", directory.path().display()), "", false, &|| true).unwrap();
     let (error, timeout) = (|| store.upload_state().progress().unwrap().error, std::time::Duration::from_secs(60));
     assert!(crate::wait(&store, Version(1), timeout, &|| error().is_none()).is_err());
     assert!(error().unwrap().contains("\"maniac-upload\" has panicked"));
@@ -363,7 +363,7 @@ fn restored_count(url: &str, at: Option<Version>, branch: &str) -> Result<u64, R
 fn bulk_transactions_are_published_with_their_packs() {
     let workload = |machine: &Machine, versions: &mut Vec<Version>, uploaded: &mut u64| {
         let store = machine.source();
-        connect_bucket(&store, machine.bucket(), &|| true).unwrap();
+        connect_bucket(&store, machine.bucket(), false, &|| true).unwrap();
         for count in 1..=4 {
             versions.push(commit_bulk(&store, count));
             if count != 2 {

@@ -277,9 +277,37 @@ pub static FUNCTIONS: &[Function] = &[
     Function {
         name: "maniac_remote",
         description: "Starts uploading the store to object storage. NULL stops it.",
-        parameters: &["url", "[options]"],
+        parameters: &["url", "[options]", "[replace]"],
         access: Access::Write,
         call: |context| remote::connect(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_remote_aside",
+        description: "Uploads the store beside the history of a prefix, and returns a JSON summary.",
+        parameters: &["url", "[options]"],
+        access: Access::Write,
+        call: |context| remote::aside(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_remote_compare",
+        description: "Compares the store with a prefix: equal, ahead, behind, diverged or unrelated.",
+        parameters: &["url", "[options]"],
+        access: Access::DirectOnly,
+        call: |context| remote::compare(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_remote_histories",
+        description: "Lists the history of a prefix and those that are set aside, as JSON.",
+        parameters: &["url", "[options]"],
+        access: Access::DirectOnly,
+        call: |context| remote::histories(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_remote_lease",
+        description: "Acquires, requests or releases the lease of a prefix, and returns its state as JSON.",
+        parameters: &["url", "store", "action", "[options]"],
+        access: Access::WriteExternal,
+        call: |context| remote::lease(context).map(Value::from),
     },
     Function {
         name: "maniac_wait_remote",

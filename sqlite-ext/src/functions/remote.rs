@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::duration;
-use maniac_store::Store;
+use maniac_remote::{Comparison, History, Lease, LeaseState};
+use maniac_store::{Store, time_text};
 use rusqlite::Result;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
@@ -18,14 +19,76 @@ use crate::errors::{VfsError, invalid_call, sql};
 pub fn connect(context: &Context<'_>) -> Result<Option<String>> {
     let url: Option<String> = context.get(0)?;
     let options = optional(context, 1)?.unwrap_or_default();
+    let replaces = flag(context, 2, "replace", "the third argument of maniac_remote can only be 'replace'")?;
     let should_continue = should_continue(context)?;
     with_store(context, |database| {
         match &url {
-            Some(url) => maniac_remote::connect(database.store(), url, &options, &should_continue)?,
+            Some(url) => maniac_remote::connect(database.store(), url, &options, replaces, &should_continue)?,
             None => maniac_remote::disconnect(database.store())?,
         }
         Ok(database.store().upload_state().remote()?.map(|remote| remote.url))
     })
+}
+
+pub fn lease(context: &Context<'_>) -> Result<String> {
+    let (url, store, action): (String, String, String) = (context.get(0)?, context.get(1)?, context.get(2)?);
+    let store =
+        std::path::absolute(store).map_err(|_| invalid_call("maniac_remote_lease needs the path of a store"))?;
+    match action.as_str() {
+        "acquire" | "request" => {
+            let lease = Lease::open(&url, &optional(context, 3)?.unwrap_or_default(), &store).map_err(sql)?;
+            lease.acquire(action == "request", &should_continue(context)?).map_err(sql)?;
+        }
+        "release" => Lease::find(&url, &store).map_or(Ok(()), |lease| lease.release()).map_err(sql)?,
+        "status" => (),
+        _ => return Err(invalid_call("the action must be 'acquire', 'request', 'status' or 'release'")),
+    }
+    let state = match Lease::find(&url, &store).map_or(LeaseState::Released, |lease| lease.state()) {
+        LeaseState::Released => json!({"state": "released"}),
+        LeaseState::Held => json!({"state": "held"}),
+        LeaseState::Requested(by) => json!({"state": "requested", "by": by}),
+        LeaseState::Shared => json!({"state": "shared"}),
+        LeaseState::Taken(by, timeout) => json!({"state": "taken", "by": by, "timeout_ms": timeout.as_millis() as u64}),
+    };
+    Ok(state.to_string())
+}
+
+pub fn compare(context: &Context<'_>) -> Result<String> {
+    let ((url, options), should_continue) = (bucket(context)?, should_continue(context)?);
+    let comparison = with_store(context, |database| {
+        Ok(maniac_remote::compare(database.store(), &url, &options, &should_continue)?)
+    })?;
+    let name = match comparison {
+        Comparison::Equal => "equal",
+        Comparison::Ahead => "ahead",
+        Comparison::Behind => "behind",
+        Comparison::Diverged => "diverged",
+        Comparison::Unrelated => "unrelated",
+    };
+    Ok(name.to_owned())
+}
+
+pub fn aside(context: &Context<'_>) -> Result<String> {
+    let ((url, options), should_continue) = (bucket(context)?, should_continue(context)?);
+    let (url, uploaded) = with_store(context, |database| {
+        Ok(maniac_remote::upload_aside(database.store(), &url, &options, &should_continue)?)
+    })?;
+    Ok(json!({"url": url, "uploaded": uploaded}).to_string())
+}
+
+pub fn histories(context: &Context<'_>) -> Result<String> {
+    let (url, options) = bucket(context)?;
+    let describe = |History { url, kind, version, time_ms, key_id }| {
+        let key_id = key_id.map(|id| format!("{id:016x}"));
+        json!({"url": url, "kind": kind, "version": version.0, "committed_at": time_text(time_ms), "key_id": key_id})
+    };
+    let all = maniac_remote::histories(&url, &options, &should_continue(context)?).map_err(sql)?;
+    Ok(serde_json::Value::from_iter(all.into_iter().map(describe)).to_string())
+}
+
+/// Reads a bucket's URL and options from the first two arguments.
+fn bucket(context: &Context<'_>) -> Result<(String, String)> {
+    Ok((context.get(0)?, optional(context, 1)?.unwrap_or_default()))
 }
 
 pub fn wait(context: &Context<'_>) -> Result<i64> {

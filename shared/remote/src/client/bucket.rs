@@ -34,6 +34,7 @@ const MIN_BYTES_FOR_HEAD: u64 = 1 << 20;
 const PART: u64 = 8 << 20;
 /// Stays below S3's limit of 10,000 parts per object.
 const MAX_PARTS: u64 = 9_000;
+const CONCURRENT_COPIES: usize = 32;
 const WRITING: &str = "writing to object storage";
 
 /// A connection between the local machine and one store's prefix in object storage. Object names
@@ -43,6 +44,8 @@ const WRITING: &str = "writing to object storage";
 pub struct Bucket {
     url: String,
     location: RemoteLocation,
+    /// The prefix from which `below` has derived this one.
+    parent: Option<Path>,
     disk: Arc<dyn Disk>,
     requests: AtomicU64,
     sent: AtomicU64,
@@ -76,14 +79,20 @@ impl Bucket {
     pub(crate) fn open_on(disk: Arc<dyn Disk>, url: &str, options: &str) -> Result<Bucket, RemoteError> {
         let url = url.trim_end_matches('/').to_owned();
         let location = location::parse(&url, options)?;
-        Ok(Bucket {
-            location,
-            disk,
-            url,
-            requests: AtomicU64::new(0),
-            sent: AtomicU64::new(0),
-            transfer: Mutex::default(),
-        })
+        Ok(Bucket::new(disk, url, location))
+    }
+
+    fn new(disk: Arc<dyn Disk>, url: String, location: RemoteLocation) -> Bucket {
+        let (requests, sent, transfer) = Default::default();
+        Bucket { location, parent: None, disk, url, requests, sent, transfer }
+    }
+
+    /// Returns the prefix of a folder in this one, on the same connection.
+    pub(crate) fn below(&self, name: &str) -> Bucket {
+        let folder = self.location.folder.as_ref().map(|folder| folder.join(name));
+        let location = RemoteLocation { prefix: self.path(name), folder, ..self.location.clone() };
+        let below = Bucket::new(self.disk.clone(), format!("{}/{name}", self.url), location);
+        Bucket { parent: Some(self.location.prefix.clone()), ..below }
     }
 
     /// Returns the local disk that downloads are written to, which also supplies the clock.
@@ -108,6 +117,10 @@ impl Bucket {
 
     pub(crate) fn interval(&self) -> Duration {
         self.location.interval
+    }
+
+    pub(crate) fn lease_timeout(&self) -> Duration {
+        self.location.lease_timeout
     }
 
     pub(crate) fn fetch_mode(&self) -> FetchMode {
@@ -295,6 +308,40 @@ impl Bucket {
         }
     }
 
+    /// Returns the server's time of an object's last write, in milliseconds since the Unix epoch.
+    pub(crate) fn written_ms(&self, name: &str, should_continue: ShouldContinue<'_>) -> Result<i64, RemoteError> {
+        let (storage, path) = (self.storage(), self.path(name));
+        let found =
+            self.wait("reading from object storage", async move { storage.head(&path).await }, should_continue)?;
+        Ok(found.map_err(|error| self.failed("reading", name, &error))?.last_modified.timestamp_millis())
+    }
+
+    /// Makes the server copy objects from the parent prefix, if there is one. Missing objects are
+    /// skipped.
+    pub(crate) fn copy_from_parent(
+        &self,
+        names: &[String],
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        let Some(parent) = &self.parent else { return Ok(()) };
+        let copy = |name: &String| {
+            let from: Path = parent.parts().chain(Path::from(name.as_str()).parts()).collect();
+            let (storage, to) = (self.storage(), self.path(name));
+            async move {
+                match storage.copy(&from, &to).await {
+                    Err(Error::NotFound { .. }) => Ok(()),
+                    copied => copied,
+                }
+            }
+        };
+        // In a folder, `write` prepares the directory of each object.
+        for names in names.chunks(if self.folder().is_some() { 1 } else { CONCURRENT_COPIES }) {
+            let all = futures_util::future::try_join_all(names.iter().map(copy));
+            self.write(&names[0], all, should_continue)?.map_err(|error| self.failed("copying", "objects", &error))?;
+        }
+        Ok(())
+    }
+
     /// Uploads an object. A large one is skipped if it already exists.
     pub(crate) fn put_file(
         &self,
@@ -303,7 +350,10 @@ impl Bucket {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         // An interrupted upload or another node may have written the object.
-        let exists = || self.has_whole(name, content.length, content.encoding, should_continue);
+        let exists = || {
+            self.copy_from_parent(&[name.to_owned()], should_continue)?;
+            self.has_whole(name, content.length, content.encoding, should_continue)
+        };
         match (content.length >= MIN_BYTES_FOR_HEAD).then(exists) {
             Some(Ok(true)) => self.advance_transfer(content.length),
             Some(Err(error @ RemoteError::Interrupted { .. })) => return Err(error),
@@ -433,11 +483,12 @@ impl Bucket {
         let (storage, path) = (self.storage(), self.path(name));
         match self.wait("removing from object storage", async move { storage.delete(&path).await }, should_continue)? {
             Ok(()) | Err(Error::NotFound { .. }) => {
-                // In a folder, each segment has a directory. Removing it fails unless it is empty.
-                let segment =
-                    name.rsplit_once('/').map(|(parent, _)| parent).filter(|parent| parent.starts_with("log/"));
-                if let Some((folder, segment)) = self.folder().zip(segment) {
-                    drop(std::fs::remove_dir(folder.0.join(segment)));
+                // In a folder, each segment and each history has a directory. Removing it fails
+                // unless it is empty.
+                if let Some(folder) = self.folder() {
+                    let nested =
+                        name.rmatch_indices('/').map(|(end, _)| &name[..end]).filter(|path| path.contains('/'));
+                    nested.for_each(|path| drop(std::fs::remove_dir(folder.0.join(path))));
                 }
                 Ok(())
             }

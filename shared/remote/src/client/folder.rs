@@ -10,8 +10,21 @@ use crate::client::location::folder_url;
 use crate::error::RemoteError;
 
 /// The names in a backup's or an origin's folder. `object_store` appends `#N` while it writes.
-const NAMES: [&str; 10] =
-    ["root", "lock", "log", "catalog", "chunks", "index", "archive", "commits", "parts", "lost+found"];
+const NAMES: [&str; 13] = [
+    "root",
+    "lock",
+    "lease",
+    "probe",
+    "aside",
+    "log",
+    "catalog",
+    "chunks",
+    "index",
+    "archive",
+    "commits",
+    "parts",
+    "lost+found",
+];
 
 /// The directory of a `file://` bucket.
 #[derive(Clone, Copy)]

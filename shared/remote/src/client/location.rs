@@ -26,6 +26,7 @@ use crate::error::{RemoteError, reason};
 /// The time for which `object_store` retries a request before it reports a failure.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
+const DEFAULT_LEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// An option is secret if its name contains one of these words.
 const SECRET: [&str; 6] = ["secret", "token", "password", "sas", "key", "credential"];
 
@@ -41,6 +42,7 @@ pub enum FetchMode {
 }
 
 /// A storage client, a prefix and the options that apply to it.
+#[derive(Clone)]
 pub struct RemoteLocation {
     pub storage: Arc<dyn ObjectStore>,
     pub activity: Arc<Activity>,
@@ -51,6 +53,8 @@ pub struct RemoteLocation {
     pub server: String,
     /// The pause between uploads, during which commits are batched.
     pub interval: Duration,
+    /// The time without a renewal after which another instance may take the lease.
+    pub lease_timeout: Duration,
     pub fetch_mode: FetchMode,
     /// The options as JSON, without secrets, so that they may be stored.
     pub public_options: String,
@@ -72,6 +76,9 @@ pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
         .collect();
     let interval = options.remove("upload_interval").map_or(Ok(DEFAULT_INTERVAL), |text| interval(&text));
     let interval = interval.map_err(bad_options)?;
+    let lease_timeout = options.remove("lease_timeout").map_or(Ok(DEFAULT_LEASE_TIMEOUT), |text| {
+        duration::parse_option("lease_timeout", &text, Duration::from_secs(1)).map_err(bad_options)
+    })?;
     let fetch_mode = match options.remove("fetch").as_deref() {
         None | Some("now") => FetchMode::Now,
         Some("background") => FetchMode::Background,
@@ -137,7 +144,17 @@ pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
     };
     let storage = built.map_err(|error| bad(&reason(&error)))?;
     let public_options = if public.is_empty() { String::new() } else { Value::Object(public).to_string() };
-    Ok(RemoteLocation { storage, activity, prefix, folder, server, interval, fetch_mode, public_options })
+    Ok(RemoteLocation {
+        storage,
+        activity,
+        prefix,
+        folder,
+        server,
+        interval,
+        lease_timeout,
+        fetch_mode,
+        public_options,
+    })
 }
 
 /// Returns the `file://` URL of an absolute path.

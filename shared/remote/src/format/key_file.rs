@@ -10,3 +10,8 @@ pub fn has_same_keys(one: &[u8], other: &[u8]) -> bool {
 pub fn data_keys(key: &[u8]) -> u16 {
     key.get(60..62).map_or(0, |count| u16::from_le_bytes([count[0], count[1]]))
 }
+
+/// Returns the id of the master key, or `None` if the store is not encrypted.
+pub fn master_key_id(key: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(key.get(24..32)?.try_into().ok()?))
+}

@@ -4,6 +4,7 @@ mod codec;
 pub mod fields;
 mod index;
 pub mod key_file;
+mod lease;
 mod objects;
 mod root;
 pub mod seekable;
@@ -12,5 +13,9 @@ mod tests;
 
 pub use codec::{DecodeError, FORMAT, own_checksum};
 pub use index::Index;
-pub use objects::{Archive, Encoding, FOREIGN, StoredCheckpoint, StoredPack, StoredPiece, index_name, is_index};
+pub use lease::{LEASE_NAME, LeaseRecord};
+pub use objects::{
+    ASIDE, Archive, Encoding, FOREIGN, StoredCheckpoint, StoredPack, StoredPiece, index_name, is_aside, is_collectable,
+    is_index,
+};
 pub use root::{ROOT_NAME, Root};

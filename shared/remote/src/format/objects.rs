@@ -124,3 +124,28 @@ pub fn index_name((number, checksum): (u64, u64)) -> String {
 pub fn is_index(name: &str) -> bool {
     name.starts_with("index/")
 }
+
+/// The folder of the histories that are set aside. Each is a complete prefix of its own.
+pub const ASIDE: &str = "aside";
+
+pub fn is_aside(name: &str) -> bool {
+    name.split('/').next() == Some(ASIDE)
+}
+
+/// The names of Maniac's objects, with `#` for a hexadecimal digit. Other objects are never
+/// deleted.
+const OBJECT_PATTERNS: [&str; 8] = [
+    "probe/################",
+    "log/################/################-################",
+    "log/################/################-################.zst",
+    "catalog/################-################.manifest",
+    "chunks/########-################.pack",
+    "chunks/########-################.zst.pack",
+    "index/################-################",
+    "archive/################",
+];
+
+pub fn is_collectable(name: &str) -> bool {
+    let fits = |(form, byte): (u8, u8)| if form == b'#' { byte.is_ascii_hexdigit() } else { form == byte };
+    OBJECT_PATTERNS.iter().any(|form| form.len() == name.len() && form.bytes().zip(name.bytes()).all(fits))
+}

@@ -19,7 +19,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::cache::fetch_in_background;
 use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::client::probe::probe;
-use crate::error::RemoteError;
+use crate::error::{RemoteError, io};
 use crate::files::host_disk;
 use crate::lock::{lock, lock_task};
 use crate::upload::garbage::BucketGarbage;
@@ -71,39 +71,45 @@ fn running(store: &Arc<Store>) -> Option<Arc<Upload>> {
 }
 
 /// Makes the store the writer of a bucket, saves that setting, and starts background uploads.
-/// `options` is a JSON object, or empty.
+/// `options` is a JSON object, or empty. If the store has diverged and `replaces` is set, the bucket's
+/// history is set aside.
 ///
 /// # Errors
 /// `BadUrl`, `BadOptions` or `Storage` if the bucket is unusable. `AnotherStore` or `Diverged` if
-/// it has commits that the store lacks. In these cases the store's setting is unchanged.
+/// it has commits that the store lacks, and `Leased` while a service owns it. In these cases the
+/// store's setting is unchanged.
 pub fn connect(
     store: &Arc<Store>,
     url: &str,
     options: &str,
+    replaces: bool,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
-    connect_bucket(store, Bucket::open(url, options)?, should_continue)
+    connect_bucket(store, Bucket::open(url, options)?, replaces, should_continue)
 }
 
 /// Like [`connect`], for an open bucket.
 pub fn connect_bucket(
     store: &Arc<Store>,
     bucket: Bucket,
+    replaces: bool,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
-    if bucket.folder().is_some_and(|folder| folder.0.starts_with(store.path())) {
-        return Err(RemoteError::BadUrl {
-            url: bucket.url().to_owned(),
-            reason: "it lies in the store itself: choose a directory outside the store".into(),
-        });
-    }
     probe(&bucket, should_continue)?;
-    bucket.folder().map_or(Ok(()), |folder| folder.create_for(store.path()))?;
-    let writer = store.upload_state().writer_id(bucket.url())?;
+    // Readers notice a replaced history by its new writer.
+    let writer = match replaces {
+        true => bucket.disk().random().map_err(io(store.path(), "find a random number for"))?,
+        false => store.upload_state().writer_id(bucket.url())?,
+    };
     let remote = Remote { url: bucket.url().to_owned(), options: bucket.public_options().to_owned(), writer };
     let mut uploader = Uploader::new(bucket, writer);
     let lock = lock_task(uploader.bucket().disk(), store.path(), Task::Upload, WAITING, should_continue)?;
-    uploader.claim(store, should_continue)?;
+    match uploader.claim(store, should_continue) {
+        Err(RemoteError::Diverged { .. }) if replaces && !store.is_replica() => {
+            uploader.supersede(store, should_continue)?
+        }
+        claimed => claimed?,
+    }
     store.upload_state().set_remote(Some(&remote), None)?;
     drop(lock);
     start_thread(store, remote, uploader, true);
@@ -265,7 +271,7 @@ pub fn collect_garbage(
     dry_run: bool,
     should_continue: ShouldContinue<'_>,
 ) -> Result<BucketGarbage, RemoteError> {
-    with_uploader(store, should_continue, |uploader| uploader.collect(dry_run, should_continue))
+    with_uploader(store, should_continue, |uploader| uploader.collect(store, dry_run, should_continue))
 }
 
 /// Downloads and checks every object that a restore may read, and uploads those again that are
@@ -606,11 +612,8 @@ impl Upload {
                     );
                 }
                 let since_ms = before.orphans_ms;
-                let orphans_ms = if writes {
-                    collect_orphans(since_ms, store.now_ms(), uploader, should_continue)
-                } else {
-                    since_ms
-                };
+                let orphans_ms =
+                    if writes { collect_orphans(since_ms, store, uploader, should_continue) } else { since_ms };
                 let error = uploader.gc_error().map(RemoteError::to_string);
                 store.upload_state().set_progress(&UploadProgress {
                     version,
@@ -655,11 +658,12 @@ fn report_sent_bytes(store: &Store, bytes: u64) {
 
 /// Deletes the objects that interrupted uploads may have left since `since_ms`, once the grace
 /// period has passed. Returns the new value of `since_ms`, where 0 means that there are none.
-fn collect_orphans(since_ms: i64, now_ms: i64, uploader: &mut Uploader, should_continue: ShouldContinue<'_>) -> i64 {
+fn collect_orphans(since_ms: i64, store: &Store, uploader: &mut Uploader, should_continue: ShouldContinue<'_>) -> i64 {
+    let now_ms = store.now_ms();
     if since_ms == 0 || now_ms <= since_ms + GRACE_MS {
         return since_ms;
     }
-    let Err(error) = uploader.collect(false, should_continue) else { return 0 };
+    let Err(error) = uploader.collect(store, false, should_continue) else { return 0 };
     uploader.record_gc_failure(error, now_ms);
     now_ms
 }

@@ -2,27 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use maniac_store::Store;
+
 use crate::client::bucket::ShouldContinue;
 use crate::error::RemoteError;
+use crate::format::is_collectable;
+use crate::upload::aside;
 use crate::upload::uploader::{GRACE_MS, Uploader};
-
-/// The names of Maniac's objects, with `#` for a hexadecimal digit. Other objects are never
-/// deleted.
-const OBJECT_PATTERNS: [&str; 8] = [
-    "probe/################",
-    "log/################/################-################",
-    "log/################/################-################.zst",
-    "catalog/################-################.manifest",
-    "chunks/########-################.pack",
-    "chunks/########-################.zst.pack",
-    "index/################-################",
-    "archive/################",
-];
-
-fn is_ours(name: &str) -> bool {
-    let fits = |(form, byte): (u8, u8)| if form == b'#' { byte.is_ascii_hexdigit() } else { form == byte };
-    OBJECT_PATTERNS.iter().any(|form| form.len() == name.len() && form.bytes().zip(name.bytes()).all(fits))
-}
 
 /// Objects that nothing refers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +23,12 @@ impl Uploader {
     /// Deletes the objects that have been unreferenced for the grace period, or with `dry_run` only
     /// lists them. The caller holds the upload lock. Fails with `Corrupt`, and deletes nothing, if
     /// a referenced object is missing.
-    pub fn collect(&self, dry_run: bool, should_continue: ShouldContinue<'_>) -> Result<BucketGarbage, RemoteError> {
+    pub fn collect(
+        &self,
+        store: &Store,
+        dry_run: bool,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<BucketGarbage, RemoteError> {
         let state = self.read_owned(should_continue)?;
         let (referenced, old) = (state.referenced(), self.bucket().disk().now_ms() - GRACE_MS);
         // The index records when these became garbage. For other objects, their age counts.
@@ -50,10 +41,14 @@ impl Uploader {
             let reason = "it is missing. Call maniac_remote_verify() to upload it again".into();
             return Err(RemoteError::Corrupt { url: self.bucket().url().to_owned(), object, reason });
         }
+        for object in aside::expired(&objects, aside::retained_since(store)?) {
+            garbage.bytes += object.bytes;
+            garbage.objects.push(object.name.clone());
+        }
         for object in objects {
             let name = object.name.as_str();
             let is_old = if listed.contains(name) { due.contains(name) } else { object.written_ms <= old };
-            if is_ours(name) && !referenced.contains(name) && is_old {
+            if is_collectable(name) && !referenced.contains(name) && is_old {
                 garbage.bytes += object.bytes;
                 garbage.objects.push(object.name);
             }

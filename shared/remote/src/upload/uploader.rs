@@ -20,12 +20,15 @@ use maniac_store::{CheckpointFiles, LogPiece, LogPosition, Store, StoreError};
 use super::plan::{CheckpointChoice, LogChange, UploadPlan, choose_checkpoint};
 use super::writer::{WriterId, is_node};
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
+use crate::client::salvage::{Salvaged, salvage};
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
 use crate::format::key_file::{data_keys, has_same_keys};
-use crate::format::{Index, ROOT_NAME, Root, StoredPiece, is_index};
+use crate::format::{Index, ROOT_NAME, Root, StoredPiece, is_aside, is_index};
+use crate::upload::aside::{self, has_history_of};
 use crate::upload::checkpoint::CheckpointSender;
 use crate::upload::compaction::{LogCompactor, merge_small_pieces};
+use crate::upload::lease::check_not_taken;
 use crate::upload::local_piece::{LocalPiece, send_compressed, send_piece};
 
 /// If the root lists more pieces, they move to the index, since every upload rewrites the root.
@@ -90,23 +93,80 @@ impl Uploader {
         self.gc_failure = Some((error, now_ms));
     }
 
-    /// Becomes the bucket's writer, provided that the store has all of the bucket's commits.
+    /// Becomes the bucket's writer, provided that the store has all of the bucket's commits, and
+    /// that no other copy holds the lease.
     pub fn claim(&mut self, store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        let mut state = self.read_continuable(store, should_continue)?;
+        // The cluster's leader takes over with its next upload.
+        if store.is_replica() && is_node(state.root.writer) {
+            return Ok(());
+        }
+        if !self.has_written(&state) {
+            check_not_taken(&self.bucket, store.path(), should_continue)?;
+        }
+        if let Some(folder) = self.bucket.folder() {
+            folder.create_for(store.path())?;
+            folder.restrict_to(store.path())?;
+        }
+        self.writer.sign(store.is_replica(), &mut state);
+        state.write_index(&self.bucket, should_continue)?;
+        self.write_root(&mut state, should_continue)?;
+        self.state = Some(state);
+        Ok(())
+    }
+
+    /// Sets the bucket's history aside, and uploads the store in its place.
+    pub fn supersede(&mut self, store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        check_not_taken(&self.bucket, store.path(), should_continue)?;
+        let state = BucketState::read(&self.bucket, should_continue)?;
+        let mut state = state.ok_or_else(|| RemoteError::Empty { url: self.bucket.url().to_owned() })?;
+        aside::keep(&self.bucket, &mut state, should_continue)?;
+        self.replace_all(store, state, should_continue)
+    }
+
+    /// Fails if a prefix without a root still has versions that the store would displace.
+    fn check_rootless(&self, store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        let Some(Salvaged { state, .. }) = salvage(&self.bucket, should_continue)? else { return Ok(()) };
+        let (url, newest) = (self.bucket.url().to_owned(), state.root.end.version);
+        if ![0, store.id().0].contains(&state.root.store) {
+            return Err(RemoteError::AnotherStore { url });
+        } else if newest > store.refresh()? || state.has_other_time(store)? || !has_history_of(store, &state)? {
+            let reason = format!(
+                "it is missing, and the prefix has history up to version {newest} that this store lacks. Choose a \
+                 new prefix, and keep this one for restores"
+            );
+            return Err(RemoteError::Corrupt { url, object: ROOT_NAME.to_owned(), reason });
+        }
+        Ok(())
+    }
+
+    /// Reads the state that the store would continue. That of an empty prefix has no writer. Fails
+    /// with `AnotherStore` or `Diverged` unless the store has all of the bucket's commits.
+    pub fn read_continuable(
+        &self,
+        store: &Arc<Store>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<BucketState, RemoteError> {
         let url = || self.bucket.url().to_owned();
-        let mut state = match BucketState::read(&self.bucket, should_continue)? {
+        if self.bucket.folder().is_some_and(|folder| folder.0.starts_with(store.path())) {
+            let reason = "it lies in the store itself: choose a directory outside the store".into();
+            return Err(RemoteError::BadUrl { url: url(), reason });
+        }
+        let first = Root::first(store.id().0, 0, store.replication_source().key_file()?.unwrap_or_default());
+        Ok(match BucketState::read(&self.bucket, should_continue)? {
             None => {
-                let root = Root::first(
-                    store.id().0,
-                    self.writer.0,
-                    store.replication_source().key_file()?.unwrap_or_default(),
-                );
-                BucketState { root, index: Index::default(), seen: ObjectVersion::ABSENT }
+                self.check_rootless(store, should_continue)?;
+                BucketState { root: first, index: Index::default(), seen: ObjectVersion::ABSENT }
+            }
+            // Another store has claimed the prefix, but has uploaded no version.
+            Some(mut state) if state.root.store != first.store && state.root.end.version == Version(0) => {
+                state.drop_where(|_| true, |_| true);
+                BucketState { root: Root { number: state.root.number, index: state.root.index, ..first }, ..state }
             }
             Some(state) if state.root.store != store.id().0 => {
                 return Err(RemoteError::AnotherStore { url: url() });
             }
-            // The cluster's leader takes over with its next upload.
-            Some(state) if store.is_replica() && is_node(state.root.writer) => return Ok(()),
+            Some(state) if store.is_replica() && is_node(state.root.writer) => state,
             Some(state) if state.root.writer == self.writer.0 => {
                 // This fails if the log has diverged, but allows for a key rotation.
                 self.has_other_files(store, &state, &store.replication_source().key_file()?.unwrap_or_default())?;
@@ -130,13 +190,7 @@ impl Uploader {
                 }
                 state
             }
-        };
-        self.bucket.folder().map_or(Ok(()), |folder| folder.restrict_to(store.path()))?;
-        self.writer.sign(store.is_replica(), &mut state);
-        state.write_index(&self.bucket, should_continue)?;
-        self.write_root(&mut state, should_continue)?;
-        self.state = Some(state);
-        Ok(())
+        })
     }
 
     /// Uploads new commits. Returns the end of the bucket's log and the time of its last commit.
@@ -276,7 +330,9 @@ impl Uploader {
         // Only a successful write of the root proves that this writer may still delete objects.
         let is_full = state.root.pieces.len() > MAX_ROOT_PIECES;
         let has_new_index = is_full || state.root.index != index;
-        if state.root.number > number && (self.remove_garbage(&mut state, has_new_index, should_continue)? || is_full) {
+        if state.root.number > number
+            && (self.remove_garbage(store, &mut state, has_new_index, should_continue)? || is_full)
+        {
             merge_small_pieces(&self.bucket, store, &mut state, should_continue)?;
             state.write_index(&self.bucket, should_continue)?;
             self.publish(store, &mut state, should_continue)?;
@@ -415,6 +471,9 @@ impl Uploader {
             // The log must also be replaced if the store has pruned entries that the bucket lacks.
             Ok(_) | Err(StoreError::Log(LogError::Purged { .. })) => {
                 tracing::info!(url = self.bucket.url(), "cannot continue the log in the bucket; replacing it");
+                if !state.lacks_base() && !has_history_of(store, state)? {
+                    aside::keep(&self.bucket, state, should_continue)?;
+                }
                 restarts_log = true;
                 state.root.key = key;
                 state.drop_where(|_| true, |_| true);
@@ -571,6 +630,7 @@ impl Uploader {
     /// alone never cause a new one, and are deleted only if the current index `is_new` anyway.
     fn remove_garbage(
         &mut self,
+        store: &Store,
         state: &mut BucketState,
         is_new: bool,
         should_continue: ShouldContinue<'_>,
@@ -580,13 +640,24 @@ impl Uploader {
             return Ok(false);
         }
         self.gc_failure = None;
-        let due = state.garbage_since(old);
+        let (mut due, retained_ms) = (state.garbage_since(old), aside::retained_since(store)?);
+        let histories = state
+            .index
+            .garbage
+            .iter()
+            .filter(|(since_ms, name)| is_aside(name) && since_ms.saturating_add(GRACE_MS) <= retained_ms);
+        due.extend(histories.map(|(_, name)| name.as_str()));
         if due.iter().all(|name| is_index(name) && !is_new) {
             return Ok(false);
         }
         let (referenced, mut removed) = (state.referenced(), BTreeSet::new());
         for name in due {
-            match if referenced.contains(name) { Ok(()) } else { self.bucket.delete(name, should_continue) } {
+            let deleted = match name {
+                _ if referenced.contains(name) => Ok(()),
+                _ if is_aside(name) => aside::delete_expired(&self.bucket, retained_ms, should_continue),
+                _ => self.bucket.delete(name, should_continue),
+            };
+            match deleted {
                 Ok(()) => drop(removed.insert(name.to_owned())),
                 Err(error @ RemoteError::Interrupted { .. }) => return Err(error),
                 Err(error) => {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use maniac_base::{Checksum, Version};
+use maniac_base::Checksum;
 use maniac_log::segment_path;
-use maniac_store::{LogPiece, LogPosition, Store};
+use maniac_store::{LogPiece, Store};
 use parking_lot::Mutex;
 
 use crate::cache::download::{ObjectFile, manifest_path};
@@ -18,6 +18,7 @@ use crate::client::state::BucketState;
 use crate::error::RemoteError;
 use crate::files::checksum_of;
 use crate::format::{Encoding, Index, ROOT_NAME, Root};
+use crate::upload::aside::has_history_of;
 use crate::upload::local_file::LocalFile;
 use crate::upload::local_piece::LocalPiece;
 use crate::upload::uploader::Uploader;
@@ -211,15 +212,4 @@ fn upload_again(
     let segment = store.log().shipping().segment(piece.segment).ok();
     let Some(local) = segment.and_then(|segment| LocalPiece::new(store, segment, piece).ok()) else { return Ok(false) };
     overwrite(&|at, bytes| local.read(at, bytes))
-}
-
-/// Returns true if the store has every version of the bucket that the retention covers.
-fn has_history_of(store: &Store, state: &BucketState) -> Result<bool, RemoteError> {
-    let start = store.replication_source().log_start()?.next();
-    if state.log().next().is_none_or(|first| start <= first.segment) {
-        return Ok(true);
-    }
-    let anywhere = LogPosition { version: store.head(), segment: Version(u64::MAX), offset: 0 };
-    let Some(oldest) = store.replication_source().oldest_checkpoint(anywhere)? else { return Ok(false) };
-    Ok(store.replication_source().retention_base(&[(oldest.version, oldest.time_ms)])?.is_some())
 }

@@ -1,0 +1,142 @@
+//! Compares a store with a prefix, and uploads it aside if it cannot continue that history.
+
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_store::{LogPiece, Store, StoreError, Task};
+
+use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::client::state::BucketState;
+use crate::error::{RemoteError, io};
+use crate::format::Encoding;
+use crate::format::seekable::decompress_object;
+use crate::lock::lock_task;
+use crate::upload::aside::{self, DIVERGED};
+use crate::upload::local_piece::LocalPiece;
+use crate::upload::uploader::Uploader;
+
+/// The relation of a store's commits to those in a prefix. Local changes of settings do not count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    /// The store can continue the prefix's history, and has no further commit.
+    Equal,
+    /// The store can continue the prefix's history, which may be empty, and has further commits.
+    Ahead,
+    /// The prefix has received all commits of the store, and has versions that the store lacks.
+    Behind,
+    /// Each may have commits that the other lacks.
+    Diverged,
+    /// The prefix belongs to another store, and this one has commits.
+    Unrelated,
+}
+
+/// Compares a store with a prefix, and changes neither.
+///
+/// # Errors
+/// `BadUrl`, `BadOptions` or `Storage` if the bucket is unusable, and `Corrupt` if its root is.
+pub fn compare(
+    store: &Arc<Store>,
+    url: &str,
+    options: &str,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Comparison, RemoteError> {
+    let bucket = Bucket::open(url, options)?;
+    let writer = store.upload_state().writer_id(bucket.url())?;
+    let (uploader, newest) = (Uploader::new(bucket, writer), newest_commit(store)?);
+    match uploader.read_continuable(store, should_continue) {
+        Ok(state) if newest > state.root.end.version => Ok(Comparison::Ahead),
+        Ok(_) => Ok(Comparison::Equal),
+        Err(RemoteError::AnotherStore { .. } | RemoteError::Diverged { .. }) if newest == Version(0) => {
+            Ok(Comparison::Behind)
+        }
+        Err(RemoteError::AnotherStore { .. }) => Ok(Comparison::Unrelated),
+        Err(RemoteError::Diverged { .. }) => match has_received(uploader.bucket(), store, newest, should_continue)? {
+            true => Ok(Comparison::Behind),
+            false => Ok(Comparison::Diverged),
+        },
+        Err(error) => Err(error),
+    }
+}
+
+fn newest_commit(store: &Arc<Store>) -> Result<Version, RemoteError> {
+    store.refresh()?;
+    Ok(store.refs().branches()?.iter().map(|branch| branch.head).max().unwrap_or_default())
+}
+
+/// Returns true if the prefix is known to have received the store's `version`.
+fn has_received(
+    bucket: &Bucket,
+    store: &Arc<Store>,
+    version: Version,
+    should_continue: ShouldContinue<'_>,
+) -> Result<bool, RemoteError> {
+    let state = BucketState::read(bucket, should_continue)?;
+    let Some(state) = state.filter(|state| state.root.end.version >= version) else { return Ok(false) };
+    // A restored store may begin with a checkpoint that follows its newest commit.
+    let (source, uploads) = (store.replication_source(), store.upload_state());
+    let oldest =
+        source.oldest_checkpoint(state.root.end)?.filter(|_| source.end_of(version).is_ok_and(|end| end.is_none()));
+    let version = oldest.map_or(version, |oldest| oldest.version.max(version));
+    let Some((end, time_ms)) = source.end_of(version)? else { return Ok(false) };
+    let checkpoints = state.index.checkpoints.iter().map(|at| (at.version, at.time_ms));
+    if state.log().map(|piece| (piece.last, piece.time_ms)).chain(checkpoints).any(|at| at == (version, time_ms)) {
+        return Ok(true);
+    }
+    let covers = |piece: &LogPiece| piece.segment == end.segment && piece.start < end.offset && end.offset <= piece.end;
+    let (piece, bytes) = match (state.pieces().find(|stored| covers(&stored.piece)), &state.root.tail) {
+        (None, Some((tail, bytes))) if covers(tail) => (*tail, Some(bytes.clone())),
+        (Some(stored), _) if stored.compressed_bytes.is_none() => {
+            let object = bucket.get(&stored.name(), should_continue)?;
+            let decode = |bytes: &[u8]| match stored.encoding {
+                Encoding::Plain => Some(bytes.to_vec()),
+                Encoding::Zstd => decompress_object(bytes),
+            };
+            (stored.piece, object.and_then(|(bytes, _)| decode(&bytes)))
+        }
+        // The bucket has compressed or pruned that part of the log.
+        _ => {
+            let is_destination = uploads.remote()?.is_some_and(|remote| remote.url == bucket.url());
+            return Ok(is_destination && uploads.progress()?.version >= version);
+        }
+    };
+    let segment = store.log().shipping().segment(end.segment).map_err(StoreError::from)?;
+    let mut own = vec![0; (end.offset - piece.start) as usize];
+    // In a diverged log, the piece need not begin at an entry.
+    LocalPiece::new(store, segment, LogPiece { start: 0, end: end.offset, ..piece })?.read(piece.start, &mut own)?;
+    Ok(end.segment <= version && bytes.is_some_and(|bytes| bytes.starts_with(&own)))
+}
+
+/// Uploads the store to a folder of the prefix, and leaves the prefix's own history alone. A later
+/// call continues in the same folder. Returns its URL, and whether it lacked any commit.
+///
+/// # Errors
+/// `BadUrl`, `BadOptions` or `Storage` if the bucket is unusable.
+pub fn upload_aside(
+    store: &Arc<Store>,
+    url: &str,
+    options: &str,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(String, bool), RemoteError> {
+    let bucket = Bucket::open(url, options)?;
+    let _lock = lock_task(bucket.disk(), store.path(), Task::Upload, "uploading aside", should_continue)?;
+    let writer = bucket.disk().random().map_err(io(store.path(), "find a random number for"))?;
+    let (newest, mut found) = (newest_commit(store)?, None);
+    // The name begins with a part of the store's id, so that other stores need not be read.
+    let name = aside::folder_name(DIVERGED, (store.id().0 as u64) << 32 | u64::from(writer as u32));
+    let own = format!("{}/{}", bucket.url(), &name[..name.len() - 8]);
+    for (_, aside) in
+        aside::list(&bucket, should_continue)?.into_iter().filter(|(_, aside)| aside.url().starts_with(&own))
+    {
+        let uploader = Uploader::new(aside, writer);
+        match uploader.read_continuable(store, should_continue) {
+            Ok(state) if state.root.end.version >= newest => return Ok((uploader.bucket().url().to_owned(), false)),
+            Ok(_) => found = Some(uploader),
+            Err(RemoteError::Diverged { .. } | RemoteError::AnotherStore { .. } | RemoteError::Corrupt { .. }) => (),
+            Err(error) => return Err(error),
+        }
+    }
+    let mut uploader = found.unwrap_or_else(|| Uploader::new(bucket.below(&name), writer));
+    uploader.claim(store, should_continue)?;
+    uploader.flush(store, Version(0), should_continue)?;
+    Ok((uploader.bucket().url().to_owned(), true))
+}
