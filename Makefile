@@ -36,12 +36,14 @@ build: setup-build ## build both extensions, the command and the C library into 
 	cargo build --locked --workspace --lib --example header
 	cargo build --locked --manifest-path clients/Cargo.toml --workspace --bin maniac
 	@tools/dist.sh $(TARGET)/debug dist
+	@ln -sfn ../.venv/tools dist/duckdb
 	@$(TARGET)/debug/examples/header dist/maniac.h
 
 release: setup-build ## build the same files with full optimisation, for production and benchmarks
 	cargo build --locked --release -p maniac-sqlite -p maniac-duckdb -p maniac-client --lib --example header
 	cargo build --locked --release --manifest-path clients/Cargo.toml
 	@tools/dist.sh $(TARGET)/release dist
+	@ln -sfn ../.venv/tools dist/duckdb
 	@$(TARGET)/release/examples/header dist/maniac.h
 
 # The C header does not depend on the profile, so the ordinary build supplies it.

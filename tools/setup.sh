@@ -2,8 +2,8 @@
 # Installs what a make target needs and the machine lacks, after listing it. Each level includes
 # the levels before it:
 #
-#   build       a C and a C++ compiler
-#   demo        sqlite3, openssl, Python, DuckDB, DuckLake and the demo's data
+#   build       a C and a C++ compiler, Python, and DuckDB's shell for `maniac query`
+#   demo        sqlite3, openssl, DuckLake and the demo's data
 #   test-fast   cargo-nextest
 #   test        more Python packages, and nothing that needs root
 #   test-hosts  other languages, other versions of DuckDB, servers and a browser
@@ -52,7 +52,7 @@ pins() {
     mdbook) echo "$MDBOOK_VERSION" ;;
     trino) echo "$TRINO_VERSION" ;;
     ruff) echo "$RUFF_VERSION" ;;
-    duckdb) echo "$DUCKDB_VERSION" ;;
+    shell | duckdb | quack) echo "$DUCKDB_VERSION" ;;
     other_duckdbs) echo "$OTHER_DUCKDB_VERSIONS" ;;
     libsqlite3) cc -print-file-name=libsqlite3.so.0 ;;
     node) cat tools/requirements-node.txt sql-tests/hosts/node/package-lock.json ;;
@@ -76,8 +76,13 @@ pip_host() {
     pip --target "$directory" "$@"
 }
 
-install_demo() {
+install_shell() {
     [ -x .venv/bin/pip ] || python3 -m venv .venv
+    pip "duckdb-cli==$DUCKDB_VERSION"
+    .venv/bin/python tools/link_tools.py .venv/tools
+}
+
+install_demo() {
     pip setuptools==80.9.0
     pip --no-build-isolation -r tools/requirements-demo.txt
     .venv/bin/python tools/link_tools.py .venv/tools
@@ -99,6 +104,11 @@ install_pytest() { pip_host pytest -r tools/requirements-pytest.txt; }
 
 install_test() {
     pip -r tools/requirements-test.txt
+    .venv/bin/python tools/link_tools.py .venv/tools
+}
+
+install_quack() {
+    pip "duckdb-extension-quack==$DUCKDB_VERSION"
     .venv/bin/python tools/link_tools.py .venv/tools
 }
 
@@ -159,11 +169,12 @@ apt_install() {
 package "gcc libc6-dev" command -v cc
 package g++ command -v c++
 package binutils command -v objcopy
+package "python3 python3-venv" python3 -c 'import ensurepip, venv'
+component shell "DuckDB's shell ($DUCKDB_VERSION)"
 if [ $level -ge 2 ]; then
     package sqlite3 command -v sqlite3
     package openssl command -v openssl
-    package "python3 python3-venv" python3 -c 'import ensurepip, venv'
-    component demo "DuckDB, DuckLake and the demo's data"
+    component demo "DuckLake and the demo's data"
 fi
 if [ $level -ge 3 ]; then
     cargo nextest show-config version >/dev/null 2>&1 ||
@@ -172,6 +183,7 @@ fi
 if [ $level -ge 4 ]; then
     component test "apsw and five DuckDB extensions"
     component duckdb "DuckDB for Python ($DUCKDB_VERSION)"
+    component quack "Quack, DuckDB's client-server protocol"
     component iceberg "PyIceberg"
     component s3 "moto, an S3 server"
     component libsqlite3 "a link to the system's SQLite library"
