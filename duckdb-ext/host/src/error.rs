@@ -27,14 +27,23 @@ pub(crate) fn is_not_postgres(error: &Error) -> bool {
     error.summary().contains("does not refer to a Postgres database")
 }
 
+/// Returns true if a message says that DuckDB has reached its memory limit.
+pub fn is_out_of_memory(message: &str) -> bool {
+    // The message of an appender lacks the class.
+    let of_appender = |detail: &str| {
+        ["could not allocate", "failed to allocate", "failed to pin"].iter().any(|start| detail.starts_with(start))
+    };
+    message.starts_with("Out of Memory Error") || message.strip_prefix("Failed to append: ").is_some_and(of_appender)
+}
+
 fn class(message: &str) -> ErrorClass {
     match message.split_once(" Error").map_or("", |(class, _)| class) {
         "INTERRUPT" => ErrorClass::Interrupt,
         "IO" | "HTTP" => ErrorClass::Io,
         "TransactionContext" => ErrorClass::Transaction,
-        "Out of Memory" => ErrorClass::OutOfMemory,
         "FATAL" => ErrorClass::Fatal,
         "INTERNAL" => ErrorClass::Internal,
+        _ if is_out_of_memory(message) => ErrorClass::OutOfMemory,
         _ => ErrorClass::Other,
     }
 }
