@@ -19,6 +19,7 @@ use super::error::{database_error, internal_error};
 use super::handles::{Handle, HandleRegistry};
 use super::internals::References;
 use super::owned::{Query, Statement};
+use super::result_columns::columns_of;
 use super::{calls, exit};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::sql::{AsSql, SqlPart, sql};
@@ -220,6 +221,17 @@ impl Session {
     /// Returns DuckDB's error, or an internal error if a column is not VARCHAR.
     pub fn query(&self, sql: impl AsSql) -> Result<Vec<TextRow>> {
         self.execute(sql)?.rows(sql.as_sql())
+    }
+
+    /// Runs a query to its end, passes each row to `visit`, and returns the names of the columns.
+    ///
+    /// # Errors
+    /// Fails like `query`, or with the error of `visit`.
+    pub fn for_each_row(&self, sql: impl AsSql, visit: &mut dyn FnMut(TextRow) -> Result<()>) -> Result<Vec<String>> {
+        let mut result = self.execute(sql)?;
+        // SAFETY: the guard keeps the result alive.
+        let names = unsafe { columns_of(result.raw()) }.into_iter().map(|(name, _)| name).collect();
+        result.for_each_row(sql.as_sql(), visit).map(|()| names)
     }
 
     /// Returns the first value of a query, or `None` if it has no row or the value is NULL.
@@ -437,8 +449,16 @@ impl ResultGuard {
     }
 
     /// The rows of a result whose columns are all VARCHAR.
-    fn rows(mut self, sql: &str) -> Result<Vec<TextRow>> {
+    fn rows(self, sql: &str) -> Result<Vec<TextRow>> {
         let mut rows = Vec::new();
+        self.for_each_row(sql, &mut |row| {
+            rows.push(row);
+            Ok(())
+        })?;
+        Ok(rows)
+    }
+
+    fn for_each_row(mut self, sql: &str, visit: &mut dyn FnMut(TextRow) -> Result<()>) -> Result<()> {
         // SAFETY: the result is valid; chunks and vectors are read within their sizes and before
         // the chunk is destroyed; the type check makes the vector's elements `duckdb_string_t`.
         unsafe {
@@ -452,11 +472,10 @@ impl ResultGuard {
             loop {
                 let mut chunk = ffi::duckdb_fetch_chunk(self.0);
                 if chunk.is_null() {
-                    return Ok(rows);
+                    return Ok(());
                 }
                 let size = ffi::duckdb_data_chunk_get_size(chunk);
-                let start = rows.len();
-                rows.resize_with(start + size as usize, || Vec::with_capacity(columns as usize));
+                let mut rows: Vec<TextRow> = (0..size).map(|_| Vec::with_capacity(columns as usize)).collect();
                 for column in 0..columns {
                     let vector = ffi::duckdb_data_chunk_get_vector(chunk, column);
                     let data = ffi::duckdb_vector_get_data(vector).cast::<ffi::duckdb_string_t>();
@@ -464,10 +483,11 @@ impl ResultGuard {
                     for row in 0..size {
                         let valid = validity.is_null() || ffi::duckdb_validity_row_is_valid(validity, row);
                         let text = valid.then(|| text_of(data.add(row as usize)));
-                        rows[start + row as usize].push(text);
+                        rows[row as usize].push(text);
                     }
                 }
                 ffi::duckdb_destroy_data_chunk(&mut chunk);
+                rows.into_iter().try_for_each(&mut *visit)?;
             }
         }
     }

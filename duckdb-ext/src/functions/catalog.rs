@@ -5,8 +5,8 @@ use std::sync::Arc;
 use maniac_history::relations::{self, FunctionInfo};
 
 use super::{
-    attach, attach_all, branches, config, control, copy, evolve, history, iceberg, maintain, map, materialized_views,
-    monitor, rows, scan, snapshot, status, tenants, tiers, time_travel, transaction, views,
+    attach, attach_all, branches, command_socket, config, control, copy, evolve, history, iceberg, maintain, map,
+    materialized_views, monitor, rows, scan, snapshot, status, tenants, tiers, time_travel, transaction, views,
 };
 use crate::instance::Instance;
 use maniac_host::{
@@ -41,6 +41,7 @@ static TABLES: &[&Function<Instance>] = &[
     &attach::RESYNC,
     &attach_all::ATTACH_ALL,
     &tenants::TENANTS,
+    &command_socket::LISTEN,
     &config::CONFIG,
     &control::DETACH,
     &control::PAUSE,

@@ -7,6 +7,7 @@ mod attach_config;
 mod base_mirror;
 mod branches;
 mod catalog;
+mod command_socket;
 mod config;
 mod control;
 mod copy;

@@ -46,14 +46,14 @@ pub static DASHBOARD: Function<Instance> = Function {
 };
 
 /// Reports the mirrors of a database instance. Only `storage` calls DuckDB.
-struct InstanceObserver {
+pub struct InstanceObserver {
     instance: Weak<Instance>,
     /// The last result of `storage`, and the time when it was measured.
     storage: Mutex<Option<(Instant, Vec<Value>)>>,
 }
 
 impl InstanceObserver {
-    fn new(instance: &Arc<Instance>) -> InstanceObserver {
+    pub fn new(instance: &Arc<Instance>) -> InstanceObserver {
         InstanceObserver { instance: Arc::downgrade(instance), storage: Mutex::default() }
     }
 
