@@ -112,6 +112,16 @@ class Wheel(Environment):
             self.assertIn("2 passed", self.sh(f"python -m pytest {options}", PYTHONPATH=HOSTS / "pytest"))
         self.assertNotIn("test-", self.sh("maniac branch shop.maniac"))
 
+    @release_only
+    def test_the_extra_supplies_duckdb(self):
+        self.sh("maniac sql s.maniac --create 'CREATE TABLE t AS SELECT 7 AS x'")
+        query = "PATH=/none venv/bin/maniac query s.maniac 'FROM t'"
+        self.assertIn("the wheel's extra `duckdb`", self.sh(query, code=1))
+        wheel, pins = next(PACKAGES.glob("*.whl")), ROOT / "tools/requirements-demo.txt"
+        pip = [sys.executable, "-m", "pip", "--python", self.home / "venv/bin/python"]
+        subprocess.run([*pip, "install", "-q", "-c", pins, f"{wheel}[duckdb]"], check=True)
+        self.assertEqual(self.sh(query), "x\n7\n")
+
     def test_errors_name_the_reason(self):
         for program, reason in [
             ("m.connect('s.maniac').close(); m.connect('s.maniac', branch='none')", 'OperationalError: maniac: not found: no branch "none"'),

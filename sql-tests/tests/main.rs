@@ -87,6 +87,7 @@ mod routing;
 mod runner_detects;
 mod schema_merges;
 mod schema_steps;
+mod served_mirrors;
 mod shared_files;
 mod stored_history;
 mod tenants;

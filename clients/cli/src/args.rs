@@ -52,6 +52,9 @@ pub enum Command {
     /// Run SQL statements on a branch or an earlier version
     #[command(after_help = examples(&["sql shop.maniac \"SELECT count(*) FROM orders\" --at 41", "sql shop.maniac --branch dev < migration.sql"]))]
     Sql(Sql),
+    /// Run a SELECT in DuckDB, on a mirror that has the newest commit
+    #[command(after_help = examples(&["query app.db \"SELECT customer, sum(amount) FROM orders GROUP BY ALL\"", "query shop.maniac \"FROM orders\" --csv"]))]
+    Query(Query),
     /// Show a store's version, size, follower and bucket
     #[command(after_help = examples(&["status app.db", "status shop.maniac --json"]))]
     Status(Store),
@@ -194,6 +197,26 @@ pub struct Sql {
     /// Create the store if it does not exist
     #[arg(long, conflicts_with_all = ["branch", "at"])]
     pub create: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Query {
+    /// A store, or a plain SQLite file, which gets a store if it has none
+    pub store: PathBuf,
+    /// The query [default: standard input]
+    pub sql: Option<String>,
+    /// The branch
+    #[arg(short, long, default_value = "main")]
+    pub branch: String,
+    /// Use this mirror of `maniac serve`
+    #[arg(long, value_name = "NAME", conflicts_with = "branch")]
+    pub mirror: Option<String>,
+    /// Read a served mirror as it is, even if it is behind or has failed
+    #[arg(long)]
+    pub no_wait: bool,
+    /// Print the result as CSV
+    #[arg(long)]
+    pub csv: bool,
 }
 
 #[derive(clap::Args)]

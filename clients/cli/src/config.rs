@@ -10,6 +10,7 @@ use serde::Deserialize;
 use crate::context::is_url;
 use crate::failure::{Failure, Result, at_path};
 use crate::file_pattern::FilePattern;
+use crate::mirror::{self, MirrorSettings};
 use crate::monitoring::{DashboardConfig, location};
 use crate::service::Service;
 
@@ -22,6 +23,8 @@ pub struct Config {
     pub path: Option<PathBuf>,
     #[serde(default)]
     pub database: Vec<Service>,
+    #[serde(default)]
+    pub mirror: Vec<MirrorSettings>,
     pub dashboard: Option<DashboardConfig>,
 }
 
@@ -53,6 +56,7 @@ impl Config {
             resolve_database(service, directory, &mut stores)
                 .map_err(|problem| format!("[[database]] number {number} {problem}"))?;
         }
+        mirror::resolve(&mut self.mirror, directory, &self.database)?;
         if let Some(dashboard) = &mut self.dashboard {
             dashboard.resolve(directory);
             dashboard.options().validate().map_err(|error| format!("[dashboard]: {error}"))?;

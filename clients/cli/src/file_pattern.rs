@@ -29,6 +29,13 @@ impl FilePattern {
         Ok(Some(FilePattern { directory: std::path::absolute(&directory).unwrap_or(directory), rest }))
     }
 
+    /// Returns true if a path relative to `directory` matches, or is the pattern itself.
+    pub fn covers(&self, relative: &Path) -> bool {
+        let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
+        let pattern = Pattern::new(&self.rest.to_string_lossy());
+        relative == self.rest || pattern.is_ok_and(|pattern| pattern.matches_path_with(relative, options))
+    }
+
     /// Returns the matches relative to `directory`, and a failure for each unreadable directory.
     pub fn list(&self) -> Vec<Result<PathBuf>> {
         let paths = self.directory.read_dir().map_err(at_path(&self.directory)).and_then(|_| {

@@ -12,6 +12,7 @@ mod journal_mode;
 mod maintenance;
 mod merge;
 mod migrate;
+mod mirror;
 mod monitoring;
 mod output;
 mod publish;
@@ -61,6 +62,7 @@ fn run(context: &Context, command: Command) -> Result {
         Command::Backup(args) => transfer::backup(context, &args),
         Command::Restore(args) => restore::run(context, &args),
         Command::Sql(args) => history::sql(context, args),
+        Command::Query(args) => mirror::query(context, &args),
         Command::Log(args) => history::log(context, &args),
         Command::Diff(args) => history::diff(context, &args),
         Command::Branch(args) => history::branch(context, &args),

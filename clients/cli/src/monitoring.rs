@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use maniac_base::Kind;
 use maniac_http::{ListenOptions, Server};
 use maniac_monitor::{DEFAULT_PORT, Dashboard, Observer, Query, StoreReader};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sqlite_maniac::Database;
 
@@ -18,7 +18,7 @@ use crate::failure::{Failure, Result};
 type Rows = std::result::Result<Vec<Value>, maniac_monitor::Failure>;
 
 /// The `[dashboard]` of the configuration file. `docs/monitoring.md` describes the settings.
-#[derive(Clone, Deserialize, PartialEq)]
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct DashboardConfig {
     address: Option<String>,

@@ -15,6 +15,7 @@ use crate::args::{Follow, Serve};
 use crate::config::Config;
 use crate::context::{Context, Session};
 use crate::failure::{Failure, Result};
+use crate::mirror::MirrorService;
 use crate::monitoring::{DashboardConfig, Observers, ServedStore, location, start_server};
 use crate::service::{DatabaseService, Service};
 use crate::service_log::{ProblemLog, log};
@@ -87,6 +88,9 @@ fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<S
         if (is_new_file || !service.is_match) && stores.insert(location(&service.directory()?)) {
             services.push(Box::new(DatabaseService::new(context, service)?));
         }
+    }
+    for mirror in &config.mirror {
+        services.push(Box::new(MirrorService::new(context, mirror.clone())));
     }
     for (service, found) in patterns {
         if let Some((pattern, failure)) = service.file.as_ref().zip(found.failure.clone()) {

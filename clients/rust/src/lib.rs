@@ -29,7 +29,7 @@ pub use database::{Branch, Change, Database, DatabaseManager, OnConflict};
 #[cfg(feature = "duckdb")]
 pub use duckdb;
 pub use error::{Error, Result};
-pub use library::{default_store, load, store_of};
+pub use library::{default_store, duckdb_extension, load, store_of};
 #[cfg(feature = "duckdb")]
 pub use replica::{DucklakeReplica, QueryResult, ReplicaConfig, ReplicationStatus, SchemaEvolution};
 pub use router::Routed;

@@ -11,7 +11,7 @@ use rusqlite::{Connection, LoadExtensionGuard};
 use crate::error::{Error, Result};
 
 /// Returns the path of an extension's file.
-pub(crate) fn find(name: &str) -> Result<PathBuf> {
+fn find(name: &str) -> Result<PathBuf> {
     let directories = match env::var_os("MANIAC_LIB_DIR") {
         Some(directory) => vec![PathBuf::from(directory)],
         None => env::current_exe()
@@ -24,6 +24,14 @@ pub(crate) fn find(name: &str) -> Result<PathBuf> {
         let searched = searched.join(", ");
         Error::Open(format!("maniac: unavailable: {name} is not in {searched}: set MANIAC_LIB_DIR to its directory"))
     })
+}
+
+/// Returns the path of the DuckDB extension.
+///
+/// # Errors
+/// Fails if `maniac.duckdb_extension` cannot be found.
+pub fn duckdb_extension() -> Result<PathBuf> {
+    find("maniac.duckdb_extension")
 }
 
 /// Loads the SQLite extension into this process, unless it is loaded. Every later `rusqlite`

@@ -6,7 +6,7 @@ use duckdb::types::Value;
 use duckdb::{Config, Connection};
 
 use crate::error::Result;
-use crate::library::find;
+use crate::library::duckdb_extension;
 
 /// Where a replica keeps its tables, and what it mirrors.
 #[derive(Clone, Debug, Default)]
@@ -77,8 +77,7 @@ impl DucklakeReplica {
     pub fn connect(source: &str, config: &ReplicaConfig) -> Result<DucklakeReplica> {
         let flags = Config::default().allow_unsigned_extensions()?;
         let connection = Connection::open_with_flags(config.database.as_deref().unwrap_or(":memory:".as_ref()), flags)?;
-        let (extension, mirror) =
-            (literal(&find("maniac.duckdb_extension")?.to_string_lossy()), literal(&config.schema));
+        let (extension, mirror) = (literal(&duckdb_extension()?.to_string_lossy()), literal(&config.schema));
         connection.execute_batch(&format!("LOAD {extension}; {}", config.setup))?;
         let (source, options) = (literal(source), further(&config.options));
         connection.execute_batch(&format!("CALL maniac_attach({source}, schema := {mirror}{options})"))?;

@@ -14,5 +14,5 @@ mod options;
 mod server;
 
 pub use message::{Request, Response};
-pub use options::{ListenError, ListenOptions};
+pub use options::{ListenError, ListenOptions, read_token};
 pub use server::Server;

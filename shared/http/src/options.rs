@@ -88,7 +88,11 @@ fn unusable(setting: &str, path: &Path, reason: impl Display) -> ListenError {
     invalid(format!("{setting} {} cannot be used: {reason}", path.display()))
 }
 
-fn read_token(path: &Path) -> Result<String, ListenError> {
+/// Returns the token in a file.
+///
+/// # Errors
+/// Fails with `Kind::Input` if the file cannot be read, or the token is too short.
+pub fn read_token(path: &Path) -> Result<String, ListenError> {
     let text = fs::read_to_string(path).map_err(|error| unusable("token_file", path, error))?;
     let token = text.trim();
     if token.len() < MIN_TOKEN_LENGTH || !token.bytes().all(|byte| byte.is_ascii_graphic()) {

@@ -2,7 +2,7 @@
 
 import { badge, bytes, choice, code, count, duration, facts, html, note, svg, table, time } from "./elements.js";
 
-const TONES = { Streaming: "good", Completed: "good", leader: "good", Error: "bad", Detached: "bad", Failed: "bad" };
+const TONES = { Streaming: "good", Completed: "good", leader: "good", Error: "bad", Down: "bad", Detached: "bad", Failed: "bad" };
 const MAX_BRANCHES = 200;
 const NEEDS_TOKEN = "The message may quote row values, so it is shown only if the dashboard has a token_file.";
 
@@ -39,7 +39,7 @@ export function mirrors({ mirrors, mirror_count, sample_interval_ms, stores }) {
   const card = (mirror) =>
     html("article", {},
       html("div", { class: "title" }, html("h3", {}, mirror.mirror), state(mirror.state)),
-      note(`branch ${mirror.branch} → ${mirror.target}`),
+      mirror.target != null && note(`branch ${mirror.branch} → ${mirror.target}`),
       lagChart([...mirror.lag_history, mirror.lag_ms], sample_interval_ms),
       facts({
         Lag: duration(mirror.lag_ms),

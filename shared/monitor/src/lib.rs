@@ -21,4 +21,4 @@ mod versions;
 pub use dashboard::{DEFAULT_PORT, Dashboard};
 pub use metrics::{Sample, samples};
 pub use observation::{Failure, Observation, Observer, Query, StoreReader, StoreStatus};
-pub use problems::{Problem, store_problems};
+pub use problems::{Problem, mirror_problems, store_problems};

@@ -45,6 +45,8 @@ const MIRROR: &[Definition<Value>] = &[
     ("maniac_mirror_errors_total", "The errors, including those that a retry has overcome.", |row| row["errors"].as_f64()),
     ("maniac_mirror_applied_version", "The version of the last applied transaction.", |row| row["applied_version"].as_f64()),
     ("maniac_mirror_unflushed_rows", "The changed rows that only the hot tier has.", |row| row["unflushed_rows"].as_f64()),
+    ("maniac_mirror_restarts_total", "The times that the service has restarted the mirror.", |row| row["restarts"].as_f64()),
+    ("maniac_iceberg_lag_versions", "The applied version minus the one published to Iceberg.", |row| Some(row["applied_version"].as_f64()? - row["iceberg_version"].as_f64()?)),
 ];
 
 const STORAGE: &[Definition<Value>] =

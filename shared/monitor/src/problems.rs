@@ -44,6 +44,10 @@ pub fn mirror_problems(status: &Value) -> Vec<Problem> {
         detail: status[column].as_str().map(str::to_owned),
         advice,
     };
+    if status["state"] == "Down" {
+        let summary = "the mirror's DuckDB is starting, has failed, or does not answer".to_owned();
+        return vec![problem(summary, "last_error", "See the log of `maniac serve`, which restarts it.".to_owned())];
+    }
     let failed = ["Error", "Detached"].contains(&text(&status["state"])).then(|| {
         let kind = status["error_kind"].as_str().unwrap_or("internal");
         let cause = match kind {

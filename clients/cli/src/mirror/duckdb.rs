@@ -1,0 +1,145 @@
+//! Finds DuckDB's shell, and runs it as a child process.
+
+use std::env;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use maniac_base::Kind;
+use maniac_disk::os::prefer_for_oom_kill;
+use maniac_disk::threads;
+use sqlite_maniac::duckdb_extension;
+
+use super::socket::{POLL_INTERVAL, Socket};
+use super::sql::literal;
+use crate::context::utf8;
+use crate::failure::{Failure, Result, at_path};
+use crate::signals;
+
+/// After this time a closing process is killed, which loses no committed transaction.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Returns the path of DuckDB's shell.
+pub fn find_program() -> Result<PathBuf> {
+    let (candidates, problem) = match env::var_os("MANIAC_DUCKDB").filter(|path| !path.is_empty()) {
+        Some(path) => {
+            (vec![PathBuf::from(&path)], format!("MANIAC_DUCKDB names {}, which is not a file", path.display()))
+        }
+        None => {
+            let (bundled, path) =
+                (duckdb_extension()?.with_file_name("duckdb"), env::var_os("PATH").unwrap_or_default());
+            let directories = [bundled].into_iter().chain(env::split_paths(&path).filter(|path| path.is_absolute()));
+            (directories.map(|directory| directory.join("duckdb")).collect(), "there is no `duckdb` in PATH".into())
+        }
+    };
+    let program = candidates.into_iter().find(|path| path.is_file()).ok_or_else(|| {
+        let advice =
+            "Install the wheel's extra `duckdb`, run `pip install duckdb-cli`, or set MANIAC_DUCKDB to the shell";
+        Failure::new(Kind::Unavailable, format!("a mirror needs DuckDB 1.5 or newer, but {problem}. {advice}"))
+    })?;
+    Ok(std::path::absolute(program)?)
+}
+
+/// A shell that has loaded the extension. It exits at the end of its input, and so with its parent.
+pub struct DuckDb {
+    child: Child,
+    program: PathBuf,
+    pub socket: Socket,
+}
+
+impl DuckDb {
+    /// Opens a database file. Without one, the database is in memory and never spills to disk.
+    pub fn start(database: Option<&Path>, configure: impl FnOnce(&mut Command)) -> Result<DuckDb> {
+        let (program, (output, writer)) = (find_program()?, io::pipe()?);
+        let mut command = Command::new(&program);
+        command.args(["-unsigned", "-batch", "-bail", "-list", "-noheader", "-no-init"]).args(database);
+        // In a group of its own, it does not receive the terminal's signals.
+        command.stdin(Stdio::piped()).stdout(writer.try_clone()?).stderr(writer).process_group(0);
+        if let Some(keyfile) = env::var_os("MANIAC_KEYFILE").filter(|path| !path.is_empty()) {
+            command.env("MANIAC_KEYFILE", std::path::absolute(keyfile)?);
+        }
+        configure(&mut command);
+        let socket = Socket(format!("maniac/duckdb/{:x}", RandomState::new().hash_one(())));
+        let mut duckdb = DuckDb { child: command.spawn().map_err(at_path(&program))?, program, socket };
+        drop(command);
+        prefer_for_oom_kill(duckdb.child.id());
+        let script = format!(
+            "LOAD {}; SET allow_unsigned_extensions = false; {} CALL _maniac_command_socket({});\n",
+            literal(utf8(&duckdb_extension()?)?),
+            if database.is_none() { "SET temp_directory = '';" } else { "" },
+            literal(&duckdb.socket.0),
+        );
+        // If the shell has exited, its output has the reason.
+        let _ = duckdb.child.stdin.as_mut().map(|input| input.write_all(script.as_bytes()));
+        duckdb.wait_until_listening(output).map(|()| duckdb)
+    }
+
+    /// Waits until the shell prints the socket's name. Its later output goes to standard error.
+    fn wait_until_listening(&self, output: io::PipeReader) -> Result {
+        let ((sender, lines), mut printed) = (mpsc::channel(), String::new());
+        threads::spawn("maniac-duckdb", move || {
+            for line in BufReader::new(output).split(b'\n').map_while(io::Result::ok) {
+                if let Err(mpsc::SendError(line)) = sender.send(String::from_utf8_lossy(&line).into_owned()) {
+                    let _ = io::stderr().write_all((line + "\n").as_bytes());
+                }
+            }
+        })?;
+        loop {
+            match lines.recv_timeout(POLL_INTERVAL) {
+                Ok(line) if line == self.socket.0 => return Ok(()),
+                Ok(line) => printed += &format!(" {line}"),
+                Err(RecvTimeoutError::Timeout) => signals::check()?,
+                Err(RecvTimeoutError::Disconnected) => {
+                    let program = self.program.display();
+                    let message = format!("{program}, which must be DuckDB 1.5 or newer, has not started:{printed}");
+                    return Err(Failure::new(Kind::Unavailable, message.trim_end()));
+                }
+            }
+        }
+    }
+
+    /// Loads one of DuckDB's extensions from the shell's directory, or has DuckDB install it.
+    pub fn load(&self, name: &str) -> Result {
+        let file = self.program.with_file_name(format!("{name}.duckdb_extension"));
+        if file.is_file() {
+            return self.socket.execute(&format!("LOAD {}", literal(utf8(&file)?)));
+        }
+        let load = || self.socket.execute(&format!("LOAD {name}"));
+        load().or_else(|_| self.socket.execute(&format!("INSTALL {name}")).and_then(|()| load())).map_err(|cause| {
+            let advice = format!("run `INSTALL {name}` in DuckDB as this user, or provide {}", file.display());
+            Failure::new(cause.kind, format!("DuckDB lacks its extension {name}: {advice}. {}", cause.message))
+        })
+    }
+
+    /// Replaces a failure by the exit status, if the process has ended.
+    pub fn explain(&mut self, failure: Failure) -> Failure {
+        let Some(status) = self.wait(10 * POLL_INTERVAL) else { return failure };
+        Failure::new(Kind::Unavailable, format!("DuckDB has ended ({status}). If it lacked memory, set `memory_limit`"))
+    }
+
+    fn wait(&mut self, timeout: Duration) -> Option<ExitStatus> {
+        let deadline = Instant::now() + timeout;
+        while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < deadline {
+            thread::sleep(EXIT_POLL_INTERVAL);
+        }
+        self.child.try_wait().ok()?
+    }
+}
+
+impl Drop for DuckDb {
+    fn drop(&mut self) {
+        self.child.stdin = None;
+        if self.wait(EXIT_TIMEOUT).is_none() && self.child.try_wait().is_ok() {
+            // The program may be a launcher, with the shell as its child.
+            let group = rustix::process::Pid::from_child(&self.child);
+            let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
+            let _ = self.child.wait();
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Names mirrors, and chooses the directory of their databases.
+
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use maniac_disk::os::process_access;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
+
+/// Returns the absolute path, with the links resolved in the part that exists.
+pub fn resolved(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolve = |base: &Path| Some(base.canonicalize().ok()?.iter().chain(path.strip_prefix(base).ok()?).collect());
+    path.ancestors().find_map(resolve).unwrap_or(path)
+}
+
+/// Returns `app` for `app.db` and for its store, and `app__dev` for their branch `dev`.
+pub fn default_name(path: &Path, branch: &str) -> String {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let stem = Path::new(name.trim_end_matches(".maniac")).file_stem().unwrap_or("mirror".as_ref()).to_string_lossy();
+    if branch == "main" { stem.into() } else { format!("{stem}__{branch}") }
+}
+
+/// Returns the name of a database file. The prefix distinguishes its catalog from the schema.
+pub fn database_name(prefix: &str, name: &str) -> String {
+    format!("{prefix}-{}.duckdb", utf8_percent_encode(name, ESCAPED))
+}
+
+pub fn is_encrypted(store: &Path) -> bool {
+    store.join("KEY").exists()
+}
+
+/// Returns the directory beside the store in which this user keeps mirrors. Users do not share it,
+/// because opening a DuckDB file means trusting its author.
+pub fn directory_of(store: &Path) -> io::Result<PathBuf> {
+    let (mut path, user) = (store.canonicalize()?.into_os_string(), process_access().user);
+    path.push(if fs::metadata(store)?.uid() == user { "-mirrors".into() } else { format!("-mirrors-{user}") });
+    Ok(path.into())
+}
+
+/// Creates a directory that only this user can enter, or checks that the user owns it.
+pub fn create_private(directory: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(directory) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+        _ if fs::symlink_metadata(directory)?.uid() == process_access().user => Ok(()),
+        _ => Err(io::Error::new(ErrorKind::PermissionDenied, "it belongs to another user")),
+    }
+}

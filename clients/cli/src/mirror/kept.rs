@@ -1,0 +1,87 @@
+//! Opens the mirror that `maniac query` keeps beside a store. It is a cache, and can be deleted.
+
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+
+use super::client::{Label, Mirror};
+use super::duckdb::{DuckDb, find_program};
+use super::files::{create_private, database_name, default_name, directory_of, is_encrypted, resolved};
+use super::socket::POLL_INTERVAL;
+use super::sql::call;
+use crate::context::{Context, Session, is_url, utf8};
+use crate::failure::{Result, at_path};
+use crate::signals;
+
+const PREFIX: &str = "query";
+/// Each start replays DuckDB's write-ahead log, so it is checkpointed at this size.
+const MAX_WAL_BYTES: u64 = 256 << 10;
+
+/// Starts the mirrors that earlier queries have left for a file or store.
+#[expect(dead_code, reason = "for `maniac verify`")]
+pub fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
+    let store = context.locate(path)?;
+    let Ok(directory) = directory_of(store.path()) else { return Ok(Vec::new()) };
+    let branches = Session::new(store.read(None, None)?).records("SELECT name FROM maniac_branches", [])?;
+    let names = branches.iter().filter_map(|branch| branch["name"].as_str());
+    let kept = names.filter(|name| directory.join(database_name(PREFIX, name)).exists());
+    kept.map(|name| open(context, store.path(), name)).collect()
+}
+
+/// Starts the mirror of a branch, after any other command has finished with it.
+pub fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
+    // These failures must not discard the database.
+    find_program()?;
+    context.database(store).read(Some(branch), None)?;
+    let store = if is_url(utf8(store)?) { store.to_owned() } else { resolved(store) };
+    let (database, lock) = lock_database(&store, branch)?.unzip();
+    let (name, keyfile) = (default_name(&store, branch), context.keyfile.clone());
+    let label = Label { name, branch: branch.into(), store, keyfile, is_ready: true };
+    let existing = database.as_ref().filter(|path| path.exists());
+    let duckdb = match (attach(database.as_deref(), &label), existing) {
+        // The store may have been restored, or the file may be corrupt or of a newer DuckDB.
+        (Err(_), Some(path)) => {
+            signals::check()?;
+            let _ = fs::remove_file(wal_of(path));
+            fs::remove_file(path).map_err(at_path(path))?;
+            attach(Some(path), &label)?
+        }
+        (outcome, _) => outcome?,
+    };
+    Ok(Mirror { label, socket: duckdb.socket.clone(), _owned: Some((duckdb, lock)) })
+}
+
+fn attach(database: Option<&Path>, label: &Label) -> Result<DuckDb> {
+    let duckdb = DuckDb::start(database, |_| ())?;
+    let keyfile = label.keyfile.as_deref().map(utf8).transpose()?;
+    let options = json!({"schema": label.name, "branch": label.branch, "keyfile": keyfile});
+    duckdb.socket.execute(&call("maniac_attach", Some(utf8(&label.store)?), &options))?;
+    duckdb.socket.execute(&call("maniac_wait", Some(&label.name), &json!({"timeout": "1 day"})))?;
+    if database.is_some_and(|path| wal_of(path).metadata().is_ok_and(|wal| wal.len() > MAX_WAL_BYTES)) {
+        // This fails while the mirror applies a commit, and the next command tries again.
+        let _ = duckdb.socket.execute("CHECKPOINT");
+    }
+    Ok(duckdb)
+}
+
+fn wal_of(database: &Path) -> PathBuf {
+    database.with_extension("duckdb.wal")
+}
+
+/// Returns `None` if the rows must not or cannot be written beside the store.
+fn lock_database(store: &Path, branch: &str) -> Result<Option<(PathBuf, File)>> {
+    let create = || {
+        let directory = directory_of(store).ok().filter(|path| !is_encrypted(store) && create_private(path).is_ok())?;
+        let database = directory.join(database_name(PREFIX, branch));
+        File::create(database.with_extension("lock")).ok().map(|lock| (database, lock))
+    };
+    let Some((database, lock)) = create() else { return Ok(None) };
+    loop {
+        match lock.try_lock() {
+            Ok(()) => return Ok(Some((database, lock))),
+            Err(TryLockError::WouldBlock) => signals::sleep(POLL_INTERVAL)?,
+            Err(TryLockError::Error(error)) => return Err(at_path(&database)(error)),
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Serves a native mirror to read-only clients of DuckDB's Quack protocol.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::num::NonZeroU16;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use maniac_base::{Kind, duration};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::duckdb::DuckDb;
+use super::socket::Socket;
+use super::sql::call;
+use crate::failure::{Failure, Result};
+
+const DEFAULT_PORT: u16 = 9494;
+const DEFAULT_TIMEOUT: &str = "5 minutes";
+/// The policy depends on the syntax tree and the functions of this release.
+const SUPPORTED_RELEASE: &str = "v1.5.";
+const RESTRICTIONS: [&str; 8] = [
+    "ATTACH ':memory:' AS maniac_quack",
+    include_str!("quack_policy.sql"),
+    "SET GLOBAL quack_authorization_function = 'maniac_quack.main.is_allowed'",
+    "SET autoinstall_known_extensions = false",
+    "SET autoload_known_extensions = false",
+    "SET enable_external_access = false",
+    "SET allowed_configs = ['default_order']",
+    "SET lock_configuration = true",
+];
+
+/// The `quack` of a `[[mirror]]`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Quack {
+    address: Option<IpAddr>,
+    port: Option<NonZeroU16>,
+    token_file: PathBuf,
+    timeout: Option<String>,
+    #[serde(skip)]
+    token: String,
+    #[serde(skip)]
+    max_age: Duration,
+}
+
+impl Quack {
+    /// Checks the settings, and reads the token.
+    pub fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
+        self.token = maniac_http::read_token(&directory.join(&self.token_file)).map_err(|error| error.to_string())?;
+        let timeout = self.timeout.as_deref().unwrap_or(DEFAULT_TIMEOUT);
+        self.max_age = duration::parse_option("timeout", timeout, Duration::from_secs(1))?;
+        Ok(())
+    }
+
+    pub fn uri(&self) -> String {
+        let address = self.address.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        format!("quack:{}", SocketAddr::new(address, self.port.map_or(DEFAULT_PORT, u16::from)))
+    }
+
+    /// Restricts the process for the rest of its life, and only then listens.
+    pub fn start(&self, duckdb: &DuckDb) -> Result {
+        let version = duckdb.socket.ask(&json!({"action": "value", "sql": "SELECT version()"}))?;
+        if !version.as_str().is_some_and(|version| version.starts_with(SUPPORTED_RELEASE)) {
+            let message = format!("`quack` cannot keep clients read-only in DuckDB {version}: use 1.5, or a `lake`");
+            return Err(Failure::new(Kind::Input, message));
+        }
+        ["httpfs", "quack"].into_iter().try_for_each(|name| duckdb.load(name))?;
+        RESTRICTIONS.into_iter().try_for_each(|sql| duckdb.socket.execute(sql))?;
+        duckdb.socket.execute(&self.serve())
+    }
+
+    fn serve(&self) -> String {
+        let options = json!({"token": self.token, "allow_other_hostname": self.address.is_some()});
+        call("quack_serve", Some(&self.uri()), &options)
+    }
+
+    /// Disconnects all clients and returns true if one has left a result open for too long. Its
+    /// transaction prevents checkpoints, and Quack cannot end a single connection.
+    pub fn enforce_timeout(&self, socket: &Socket) -> Result<bool> {
+        let overdue = format!(
+            "SELECT state FROM quack_active_connections() \
+             WHERE state = 'active' AND epoch(now()) - epoch(query_started_at) > {}",
+            self.max_age.as_secs_f64()
+        );
+        if socket.ask(&json!({"action": "value", "sql": overdue}))?.is_null() {
+            return Ok(false);
+        }
+        for sql in [call("quack_stop", Some(&self.uri()), &json!({})), self.serve()] {
+            socket.ask(&json!({"action": "execute", "sql": sql}))?;
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,259 @@
+//! Runs one `[[mirror]]` of `maniac serve`, and reports its state to the dashboard.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use maniac_base::Kind;
+use maniac_monitor::{Observer, StoreReader, mirror_problems};
+use serde_json::{Value, json};
+
+use super::client::Label;
+use super::duckdb::DuckDb;
+use super::files::{create_private, database_name, directory_of, is_encrypted, resolved};
+use super::settings::MirrorSettings;
+use super::socket::{MAX_MIRRORS, Socket};
+use super::sql::{call, literal};
+use crate::context::{Context, is_url, utf8};
+use crate::failure::{Failure, Result, at_path};
+use crate::service_log::{ProblemLog, log};
+use crate::signals;
+use crate::supervisor::Supervised;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The mirror first retries by itself, because a query may release its memory.
+const MAX_CHECKS_WITHOUT_MEMORY: u32 = 5;
+/// The dashboard waits this long for a process.
+const OBSERVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A mirror that has stopped with another kind of error would stop again, or fence its successor.
+const RESTARTED_KINDS: [Kind; 4] = [Kind::Unavailable, Kind::Internal, Kind::Full, Kind::NotFound];
+
+pub struct MirrorService {
+    context: Context,
+    settings: MirrorSettings,
+    observer: Arc<MirrorObserver>,
+    log: ProblemLog,
+}
+
+impl MirrorService {
+    pub fn new(context: &Context, mut settings: MirrorSettings) -> MirrorService {
+        settings.keyfile = settings.keyfile.or(context.keyfile.as_deref().map(resolved));
+        let observer = Arc::new(MirrorObserver { name: settings.name.clone(), state: Mutex::default() });
+        let log = ProblemLog::new(context, format!("mirror {}", settings.name));
+        MirrorService { context: context.clone(), settings, observer, log }
+    }
+
+    /// Returns the database's file. The rows of an encrypted store reach a disk only on request.
+    fn database(&self) -> Result<Option<PathBuf>> {
+        let MirrorSettings { store, database, name, keyfile, has_tenants, .. } = &self.settings;
+        if *has_tenants || !self.settings.is_local() {
+            return Ok(database.clone());
+        }
+        // The store's own service may be creating it.
+        let open = || self.context.database(store).with_keyfile(keyfile.clone()).read(None, None);
+        if open().is_err() {
+            signals::sleep(CHECK_INTERVAL)?;
+            open()?;
+        }
+        if database.is_some() || is_encrypted(store) {
+            return Ok(database.clone());
+        }
+        let directory = directory_of(store).map_err(at_path(store))?;
+        create_private(&directory).map_err(at_path(&directory))?;
+        Ok(Some(directory.join(database_name("served", name))))
+    }
+
+    fn attach(&self, duckdb: &DuckDb) -> Result {
+        let (settings, socket) = (&self.settings, &duckdb.socket);
+        let MirrorSettings { name, store, keyfile, .. } = settings.clone();
+        let label = Label { name, branch: settings.branch().into(), store, keyfile, is_ready: false };
+        if let Some(limit) = &settings.memory_limit {
+            socket.execute(&format!("SET memory_limit = {}", literal(limit)))?;
+        }
+        settings.setup.iter().try_for_each(|sql| socket.execute(sql))?;
+        settings.lake.iter().try_for_each(|lake| self.attach_lake(duckdb, lake))?;
+        socket.ask(&json!({"action": "set_label", "label": label}))?;
+        settings.file.iter().chain([&settings.store]).try_for_each(|path| listen_for_queries(socket, path))?;
+        let mut options = json!({
+            "schema": settings.name,
+            "branch": settings.branch,
+            "keyfile": settings.keyfile,
+            "config": settings.config_text,
+            "lake": settings.lake.as_ref().map(|_| "lake"),
+        });
+        settings.options.iter().for_each(|(name, value)| options[name] = value.clone());
+        let function = if settings.has_tenants { "maniac_attach_all" } else { "maniac_attach" };
+        socket.execute(&call(function, Some(utf8(&settings.store)?), &options))?;
+        if let Some(catalog) = &settings.iceberg_catalog {
+            socket.execute(&call("maniac_iceberg_serve", None, &json!(catalog)))?;
+        }
+        settings.quack.iter().try_for_each(|quack| quack.start(duckdb))?;
+        socket.ask(&json!({"action": "set_label", "label": Label { is_ready: true, ..label }})).map(drop)
+    }
+
+    /// Attaches the lake with absolute paths, which readers in other directories can use.
+    fn attach_lake(&self, duckdb: &DuckDb, lake: &str) -> Result {
+        let absolute = |path| self.settings.directory.join(path).display().to_string();
+        let lake = lake.trim_start_matches("ducklake:");
+        let catalog = match lake.split_once(':') {
+            Some(("sqlite", path)) => duckdb.load("sqlite_scanner").map(|()| format!("sqlite:{}", absolute(path)))?,
+            Some(("postgres", _)) => duckdb.load("postgres_scanner").map(|()| lake.to_owned())?,
+            Some(_) => lake.to_owned(),
+            None => absolute(lake),
+        };
+        let data_path = self.settings.data_path.as_deref().map(utf8).transpose()?;
+        if data_path.is_some_and(is_url) {
+            duckdb.load("httpfs")?;
+        }
+        duckdb.load("ducklake")?;
+        let mut options = Vec::from_iter(data_path.map(|path| format!("DATA_PATH {}", literal(path))));
+        if catalog.starts_with("sqlite:") {
+            // Otherwise each reader of the catalog blocks the mirror's commits.
+            options.push("META_JOURNAL_MODE 'WAL'".into());
+        }
+        let options = if options.is_empty() { String::new() } else { format!("({})", options.join(", ")) };
+        duckdb.socket.execute(&format!("ATTACH {} AS lake {options}", literal(&format!("ducklake:{catalog}"))))
+    }
+
+    /// Returns after a signal, or if the process must be restarted.
+    fn watch(&mut self, socket: &Socket) -> Result {
+        self.observer.state().failure = None;
+        let quack = self.settings.quack.as_ref();
+        self.log.started(&quack.map_or("running".into(), |quack| format!("running, at {}", quack.uri())));
+        let mut checks_without_memory = 0;
+        loop {
+            let status = socket.ask(&self.observer.status_request())?;
+            checks_without_memory = if status["lacks_memory"] == true { checks_without_memory + 1 } else { 0 };
+            if checks_without_memory > MAX_CHECKS_WITHOUT_MEMORY {
+                return Err(Failure::new(Kind::Unavailable, "DuckDB is out of memory: raise `memory_limit`"));
+            }
+            let rows = rows(&status["mirrors"]);
+            let problems = rows.iter().flat_map(mirror_problems);
+            self.log.set(problems.map(|problem| format!("{}: {}", problem.subject, problem.summary)).collect());
+            // One tenant's lost store must not restart the others.
+            let kinds =
+                RESTARTED_KINDS.into_iter().filter(|kind| !self.settings.has_tenants || *kind != Kind::NotFound);
+            for row in rows.iter().filter(|row| row["state"] == "Error" && row["retry_at"].is_null()) {
+                if let Some(kind) = kinds.clone().find(|kind| row["error_kind"] == kind.codes().name) {
+                    return Err(Failure::new(kind, "the mirror has stopped: check its store, disk and `memory_limit`"));
+                }
+            }
+            if quack.map_or(Ok(false), |quack| quack.enforce_timeout(socket))? {
+                log(&self.context, "error", &self.name(), "disconnected Quack's clients: a result exceeded `timeout`");
+            }
+            signals::sleep(CHECK_INTERVAL)?;
+        }
+    }
+}
+
+/// Lets `maniac query` find the process by a path.
+fn listen_for_queries(socket: &Socket, path: &Path) -> Result {
+    for Socket(name) in Socket::all_of(path) {
+        if socket.ask(&json!({"action": "listen", "socket": name}))? == true {
+            return Ok(());
+        }
+    }
+    Err(Failure::new(Kind::Input, format!("{} has {MAX_MIRRORS} served mirrors: remove one", path.display())))
+}
+
+impl Supervised for MirrorService {
+    fn name(&self) -> String {
+        format!("mirror {}", self.settings.name)
+    }
+
+    fn settings(&self) -> String {
+        format!("{:?}", self.settings)
+    }
+
+    fn observer(&self) -> Arc<dyn Observer> {
+        self.observer.clone()
+    }
+
+    fn start(&mut self) -> Result {
+        let mut duckdb = DuckDb::start(self.database()?.as_deref(), |command| {
+            command.current_dir(&self.settings.directory);
+            if self.settings.quack.is_some() {
+                // httpfs would copy the backup's credentials into settings.
+                for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"AWS_")) {
+                    command.env_remove(name);
+                }
+            }
+        })?;
+        self.observer.state().socket = Some(duckdb.socket.clone());
+        let outcome = self.attach(&duckdb).and_then(|()| self.watch(&duckdb.socket));
+        self.observer.state().socket = None;
+        signals::check().and_then(|()| outcome.map_err(|failure| duckdb.explain(failure)))
+    }
+
+    fn report(&mut self, failure: Failure) -> Result {
+        self.log.set(vec![format!("{failure}; retrying")]);
+        let mut state = self.observer.state();
+        state.restarts += 1;
+        state.failure = Some(failure.to_string());
+        Ok(())
+    }
+}
+
+/// Asks the process for its state, on the dashboard's threads.
+struct MirrorObserver {
+    name: String,
+    state: Mutex<ProcessState>,
+}
+
+#[derive(Clone, Default)]
+struct ProcessState {
+    socket: Option<Socket>,
+    /// The last failure, until a start has succeeded.
+    failure: Option<String>,
+    restarts: u64,
+}
+
+impl MirrorObserver {
+    fn state(&self) -> MutexGuard<'_, ProcessState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn status_request(&self) -> Value {
+        json!({"action": "status", "mirror": self.name})
+    }
+
+    /// Returns null if the process does not answer.
+    fn ask(&self, request: &Value) -> Value {
+        let socket = self.state().socket.clone();
+        socket
+            .and_then(|socket| socket.request(request, OBSERVER_TIMEOUT).ok())
+            .map_or(Value::Null, |reply| reply.result)
+    }
+}
+
+impl Observer for MirrorObserver {
+    fn stores(&self) -> Vec<Box<dyn StoreReader>> {
+        Vec::new()
+    }
+
+    fn mirrors(&self) -> Vec<Value> {
+        let status = self.ask(&self.status_request());
+        let ProcessState { failure, restarts, .. } = self.state().clone();
+        let mut rows = match status.is_null() || failure.is_some() {
+            true => vec![json!({"mirror": self.name, "state": "Down", "last_error": failure})],
+            false => rows(&status["mirrors"]),
+        };
+        rows.iter_mut().for_each(|row| row["restarts"] = restarts.into());
+        rows
+    }
+
+    fn storage(&self) -> Vec<Value> {
+        // The databases of different processes may have the same name.
+        let name = |row: &Value| format!("{}/{}", self.name, row["database"].as_str().unwrap_or_default());
+        let rows = rows(&self.ask(&json!({"action": "storage"})));
+        rows.iter().map(|row| json!({"database": name(row), "bytes": row["bytes"]})).collect()
+    }
+
+    fn tiers(&self) -> Vec<Value> {
+        rows(&self.ask(&self.status_request())["tiers"])
+    }
+}
+
+fn rows(array: &Value) -> Vec<Value> {
+    array.as_array().cloned().unwrap_or_default()
+}

@@ -1,0 +1,259 @@
+"""`maniac query`, and the mirrors of `maniac serve`."""
+
+import concurrent.futures
+import contextlib
+import os
+import pathlib
+import re
+import shutil
+import signal
+import subprocess
+from unittest import mock
+
+from following import MANIAC, ROOT, STORE, create, duckdb, maniac, maniac_json, run_case
+from monitored import TOKEN, free_port, request, scrape, token_file
+from polling import eventually
+
+TOOLS = ROOT / ".venv/tools"
+MIRRORS, CONFIG, LOG = (pathlib.Path(name) for name in (f"{STORE}-mirrors", "maniac.toml", "log"))
+PORT = free_port()
+URL = f"http://127.0.0.1:{PORT}"
+DATABASE, MIRROR = "[[database]]\nfile = 'app.db'\n", "[[mirror]]\nfile = 'app.db'\n"
+COUNT = "SELECT count(*) FROM t"
+
+
+def one(sql, *arguments, path="app.db"):
+    ((value,),) = (row.values() for row in maniac_json("query", path, sql, *arguments))
+    return value
+
+
+def application(name="app.db"):
+    db = create(name=name)
+    db.execute("INSERT INTO t VALUES (1, 'one')")
+    return db
+
+
+def insert(db):
+    return db.execute("INSERT INTO t(v) VALUES ('more')").lastrowid
+
+
+def load(*names):
+    return "".join(f"LOAD '{TOOLS}/{name}.duckdb_extension';" for name in names)
+
+
+def configure(text):
+    CONFIG.write_text(f"{text}\n[dashboard]\nport = {PORT}\n")
+
+
+def logged(text, times=1):
+    eventually(lambda: LOG.read_text().count(text) >= times, seconds=60)
+
+
+def children(process):
+    found = set()
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            if f"PPid:\t{process.pid}\n".encode() in pathlib.Path(f"/proc/{pid}/status").read_bytes():
+                found.add(int(pid))
+    return found
+
+
+@contextlib.contextmanager
+def serving(text, *names):
+    """Runs the service as systemd does, and waits for the named mirrors."""
+    configure(text)
+    with LOG.open("w") as log, subprocess.Popen([MANIAC, "serve", CONFIG.absolute()], cwd="/", stdin=subprocess.DEVNULL, stderr=log) as process:
+        try:
+            for name in names:
+                logged(f"mirror {name}: running")
+            yield process
+            started = children(process)
+            process.terminate()
+            assert process.wait() == 0
+            assert not any(os.path.exists(f"/proc/{pid}") for pid in started)
+        finally:
+            process.kill()
+            print(LOG.read_text())
+
+
+def formats_and_errors():
+    application().execute("""INSERT INTO t VALUES (2, 'a,"b"' || char(10)), (3, ''), (4, NULL)""")
+    assert maniac("query", "app.db", "FROM t WHERE id = 1; -- one") == "id  v\n1   one\n"
+    assert maniac("query", "app.db", "--csv", stdin="FROM app.t ORDER BY id DESC") == 'id,v\n4,\n3,""\n2,"a,""b""\n"\n1,one\n'
+    assert maniac("query", STORE, "FROM t LIMIT 0", "--csv") == "id,v\n"
+    values = {"sum(id)": 10, "true": True, "1.50": 1.5, "1 / 4": 0.25, "'7'": "7", "'nan'::DOUBLE": "nan", "[1]": "[1]", "NULL": None}
+    values |= {text: text for text in (str(2**100), "1234567890.1234567891")}
+    assert list(maniac_json("query", "app.db", f"SELECT {', '.join(values)} FROM t")[0].values()) == list(values.values())
+    assert "single SELECT" in maniac("query", "app.db", "DELETE FROM t", code=1)
+    assert maniac_json("query", "app.db", "FROM none", code=1)["error"]["kind"] == "sql"
+    maniac("query", "none.db", COUNT, code=4)
+    maniac("query", "app.db", COUNT, "-b", "none", code=4)
+    maniac("query", "app.db", COUNT, "--mirror", "app", code=4)
+    pathlib.Path("text").write_text("no database" * 100)
+    maniac("query", "text", COUNT, code=1)
+    assert not os.path.exists("text.maniac")
+
+
+def the_kept_mirror():
+    db = application()
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        assert list(pool.map(one, [COUNT] * 3)) == [1] * 3
+    assert MIRRORS.stat().st_mode & 0o777 == 0o700
+    maniac("branch", "app.db", "dev/1")
+    assert insert(db) == 2 and one("SELECT transactions FROM maniac_status()") == 1, "it resumes"
+    assert (one(COUNT, "-b", "dev/1"), one(f"FROM maniac_query_at('app', '{COUNT}', at := 1)")) == (1, 1)
+    shutil.rmtree(STORE)
+    assert insert(db) == one(COUNT), "another store"
+    (MIRRORS / "query-main.duckdb").write_text("no database")
+    assert insert(db) == one(COUNT)
+    application("secret.db").close()
+    pathlib.Path("key").write_bytes(os.urandom(32))
+    assert one(COUNT, "--keyfile", "key", path="secret.db") == 1
+    assert not os.path.exists("secret.db.maniac-mirrors")
+
+
+def without_duckdb():
+    application().close()
+    with mock.patch.dict(os.environ, MANIAC_DUCKDB="/none"), serving(DATABASE + MIRROR):
+        assert "pip install duckdb-cli" in maniac("query", "app.db", COUNT, code=1)
+        logged("pip install duckdb-cli")
+        eventually(lambda: scrape(URL)["follower_up"] == [1])
+        assert scrape(URL)["mirror_up"] == [0] and request(f"{URL}/healthz").status == 503
+
+
+def crashes_and_reloads():
+    db = application()
+    text = f"{DATABASE}store = 'elsewhere'\nremote = 'file://{os.getcwd()}/bucket'\n{MIRROR}memory_limit = '64MB'\nconfig = 'app.toml'\n"
+    (views := pathlib.Path("app.toml")).write_text("")
+    with serving(text, "app") as service:
+        for path in ["app.db", "elsewhere"] * 3:
+            assert insert(db) == one(COUNT, path=path)
+        assert one("SELECT current_database()") == "served-app" and not os.path.exists(STORE)
+        assert "Out of Memory" in maniac("query", "app.db", "SELECT list(range) FROM range(20000000)", code=1)
+        (child,) = children(service)
+        assert pathlib.Path(f"/proc/{child}/oom_score_adj").read_text() == "1000\n"
+        os.kill(child, signal.SIGSTOP)
+        try:
+            rows = insert(db)
+            eventually(lambda: maniac("sql", f"file://{os.getcwd()}/bucket", COUNT).split()[1] == str(rows), retried=AssertionError)
+            assert "mirror app" in request(f"{URL}/healthz").text
+        finally:
+            os.kill(child, signal.SIGKILL)
+        logged("SIGKILL")
+        logged("mirror app: running", 2)
+        assert one(COUNT) == rows and scrape(URL)["mirror_restarts_total"][0] >= 1
+        before = children(service)
+        views.write_text(f"[views.total]\nqery = '{COUNT}'")
+        service.send_signal(signal.SIGHUP)
+        logged("qery")
+        assert children(service) == before
+        views.write_text(f"[views.total]\nquery = '{COUNT}'")
+        service.send_signal(signal.SIGHUP)
+        logged("mirror app: running", 3)
+        assert insert(db) == one("FROM total")
+
+
+def out_of_memory():
+    db = application()
+    with serving(f"{DATABASE}{MIRROR}memory_limit = '16MB'\nsetup = [\"SET temp_directory = ''\"]", "app"):
+        db.execute("WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 8000) INSERT INTO t(v) SELECT hex(zeroblob(2000)) FROM n")
+        logged("error: mirror app: unavailable")
+        assert scrape(URL)["follower_up"] == [1]
+        db.execute("DELETE FROM t WHERE id > 2")
+        assert eventually(lambda: one(COUNT, "--mirror", "app"), retried=AssertionError, interval=0.5) == 2
+
+
+def cancellation():
+    application().close()
+    with serving(DATABASE + MIRROR, "app"):
+        memory = "SELECT memory_usage_bytes FROM duckdb_memory() WHERE tag = 'HASH_TABLE'"
+        long = "SELECT range % 7 || '', count(sleep_ms(1)) FROM range(10000000) GROUP BY 1"
+        with subprocess.Popen([MANIAC, "query", "app.db", long]) as query:
+            eventually(lambda: one(memory), interval=0.2)
+            query.send_signal(signal.SIGINT)
+            assert query.wait() == 130
+        eventually(lambda: not one(memory), interval=0.2)
+
+
+def the_manuals_lake():
+    db, port = application(), free_port()
+    text = "".join(re.findall(r"```toml\n(.*?)```", (ROOT / "docs/query.md").read_text(), re.DOTALL)[:2])
+    with serving(text.replace("8181", str(port)), "app", "archive"):
+        assert insert(db) == one(COUNT, "--mirror", "archive") == one(COUNT)
+        assert one("SELECT table_name FROM maniac_iceberg('archive')", "--mirror", "archive") == "t"
+        assert '"t"' in request(f"http://127.0.0.1:{port}/v1/namespaces/archive/tables").text
+        metrics = scrape(URL)
+        assert (metrics["mirror_up"], metrics["iceberg_lag_versions"]) == ([1, 1], [0])
+        eventually(lambda: len(scrape(URL)["storage_bytes"]) == 3)
+        attach = f"ATTACH 'ducklake:sqlite:{os.getcwd()}/lake.sqlite' AS lake (READ_ONLY)"
+        assert duckdb(load("sqlite_scanner", "ducklake") + attach, "-cmd", ".cd /")("SELECT max(v) FROM lake.archive.t") == ["one"]
+
+
+def tenants():
+    os.mkdir("shops")
+    first, _ = application("shops/a.db"), application("shops/b.db")
+    text = (DATABASE + MIRROR).replace("app.db", "shops/*.db") + "name = 'shops'\ndatabase = 'all.duckdb'\noptions = { combine = true }\n"
+    with serving(text + "[[mirror]]\nfile = 'shops/a.db'\nlake = 'a.ducklake'", "shops", "a"):
+        logged("following", 2)
+        assert insert(first) + 1 == one(COUNT, path="shops/*.db")
+        assert one("SELECT current_database() || count(*) FROM t", path="shops/a.db") == "lake2"
+
+
+def settings():
+    quack = f"quack = {{ token_file = '{token_file()}' }}\n"
+    for text, reason in [
+        ("[[mirror]]", "either `file`"),
+        ("[[mirror]]\nfile = 'other.db'", "no [[database]]"),
+        (MIRROR * 2, "same `name`"),
+        (MIRROR + "options = { mod = 1 }", "`mod`"),
+        (MIRROR + "options = { hot_for = '1 day' }", "need a `lake`"),
+        (MIRROR + "quack = {}", "token_file"),
+        (MIRROR + "quack = { token_file = '/dev/null' }", "at least 16"),
+        (MIRROR + quack + "lake = 'a'", "access to files"),
+    ]:
+        configure(DATABASE + text)
+        assert reason in maniac("serve", CONFIG, "--check", code=1), text
+    parameters = duckdb("SELECT 1")("SELECT parameters FROM maniac_functions() WHERE name LIKE 'maniac_attach%'")
+    for name in set(re.findall(r"(\w+) :=", str(parameters))) - {"schema", "lake", "database", "branch", "keyfile", "config", "store_dir", "base_mirror"}:
+        configure(f"{DATABASE}{MIRROR}options = {{ {name} = 0.5 }}")
+        assert "must be" in maniac("serve", CONFIG, "--check", code=1), name
+
+
+def quack():
+    db, uri = application(), f"quack:127.0.0.1:{(port := free_port())}"
+    attach = load("httpfs", "quack") + f"ATTACH '{uri}' AS r (TOKEN '{TOKEN}');"
+
+    def client(script):
+        return subprocess.run([TOOLS / "duckdb", "-no-init", "-csv", "-noheader"], input=script, capture_output=True, text=True)
+
+    text = f"{DATABASE}{MIRROR}name = 'main'\nconfig = 'app.toml'\nquack = {{ port = {port}, token_file = '{token_file()}', timeout = '4 seconds' }}"
+    pathlib.Path("app.toml").write_text(f"[views.total]\nquery = '{COUNT}'")
+    with serving(text, "main"):
+        assert "Authentication failed" in client(attach.replace(TOKEN, "wrong")).stderr
+        refused = [
+            "DELETE FROM t", "SELECT 1; DELETE FROM t", "BEGIN", "CREATE TEMP TABLE u(x INT)", "SET threads = 1", "LOAD json",
+            "ATTACH ':memory:' AS m", "COPY t TO 'out'", "EXPLAIN ANALYZE DELETE FROM t", "PRAGMA version", "FROM checkpoint()",
+            "FROM read_text('token')", "FROM duckdb_secrets()", "FROM quack_server_list()", "FROM query('SELECT 1')",
+            "SELECT (SELECT state FROM system.main.\"MANIAC_pause\"('main'))", "DESCRIBE FROM glob('*')", "FROM PG_settings",
+            "WITH c AS (FROM enable_logging()) FROM c", "SELECT getenv('HOME')", "SELECT ('threads').current_setting()",
+            "SELECT json_serialize_plan('SELECT 1')", f"FROM '{MIRRORS}/served-main.duckdb'",
+        ]
+        done = client(attach + "\nINSERT INTO r.t VALUES (9, 'x');\n" + "".join(f"FROM r.query($${sql}$$);\n" for sql in refused))
+        assert (done.stdout, done.stderr.count("Authorization failed")) == ("", len(refused) + 1), done
+        pathlib.Path("private.csv").write_text("a\n1\n")
+        assert "disabled by configuration" in client(attach + "FROM r.query($$FROM 'private.csv'$$)").stderr
+        db.executescript("ALTER TABLE t ADD COLUMN n INTEGER DEFAULT 5; CREATE TABLE later(x); CREATE VIEW w AS SELECT n FROM t")
+        assert insert(db) == one(COUNT) == one("FROM total")
+        run = duckdb(attach)
+        assert run("SELECT count(*) FROM r.t; FROM r.query('SELECT sum(n) FROM w, range(2)')") == ["2", "20"]
+        # The client stops reading, which leaves a transaction open.
+        assert run("FROM r.query('SELECT n FROM t, range(3000000)') LIMIT 1") == ["5"]
+        run("SELECT 1;\n.bail off\nFROM r.query('BEGIN')")
+        db.execute("UPDATE t SET n = 6")
+        logged("disconnected Quack's clients")
+        eventually(lambda: maniac("query", "app.db", "FROM checkpoint()"), retried=AssertionError)
+        assert client(attach + "SELECT sum(n) FROM r.t").stdout == "12\n"
+    assert TOKEN not in LOG.read_text()
+
+
+run_case(globals())
