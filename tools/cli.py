@@ -1,6 +1,7 @@
 """A command line kept open: statements go in over a pipe, what it prints comes back. For the demo."""
 
 import itertools
+import os
 import subprocess
 import time
 
@@ -22,6 +23,7 @@ class Shell:
             # Into the same pipe: an error stands where it happened.
             stderr=subprocess.STDOUT,
             text=True,
+            env={"MANIAC_LOG": "off", **os.environ},
         )
         self.numbers = itertools.count(1)
 

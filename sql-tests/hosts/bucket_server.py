@@ -53,7 +53,7 @@ def azurite():
 def sql(store, statements, error=""):
     """Returns the last line that sqlite3 prints, after checking that it fails only as expected."""
     arguments = [":memory:", f".load {EXTENSION}", f".open 'file:{store}?vfs=maniac'", statements]
-    done = subprocess.run(["sqlite3", "-bail", *arguments], capture_output=True, text=True, timeout=600)
+    done = subprocess.run(["sqlite3", "-bail", *arguments], capture_output=True, text=True, timeout=600, env={"MANIAC_LOG": "off", **os.environ})
     assert (error in done.stderr) if error else not done.stderr, (statements, done.stderr)
     return (done.stdout.splitlines() or [""])[-1]
 

@@ -130,7 +130,7 @@ def a_lost_machine():
         assert rows("new.maniac", "SELECT count(*) FROM t", *key) == [(1,)]
         maniac("restore", BUCKET, "old.db", "--at", 3, *key)
         assert value(connect("old.db"), "SELECT count(*) FROM t") == 2
-        assert not list(pathlib.Path().glob(".maniac-restore-*"))
+        assert not list(pathlib.Path().glob(".*.restoring"))
         subprocess.run("rm -r app.db* old.db* new.maniac bucket", shell=True, check=True)
     maniac("restore", BUCKET, "app.db", "--if-missing", code=4)
 

@@ -185,8 +185,11 @@ def waiting_for_a_checkpoint_is_no_hang():
             db.execute("CREATE TABLE large AS SELECT zeroblob(20000000)")
             waiter = pool.submit(run, "CALL maniac_wait('app', timeout := '15 seconds')")
             time.sleep(18)
-            assert not waiter.done() and value(store(), "SELECT state FROM maniac_follower") == "following"
+            assert not waiter.done() and value(store(), "SELECT state FROM maniac_follower") in ("following", "waiting")
+            eventually(lambda: value(store(), "SELECT state FROM maniac_follower") == "waiting")
+            maniac("status", "app.db", code=3)
         assert_equal_to_file()
+        assert value(store(), "SELECT state FROM maniac_follower") == "following"
 
 
 def a_stuck_thread_is_reported():

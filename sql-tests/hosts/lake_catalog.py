@@ -159,7 +159,7 @@ class DuckDB:
 
     def __init__(self, catalog, options="DATA_PATH 'files'", maniac=True, database=":memory:"):
         command = [TOOLS / "duckdb", "-unsigned", "-init", "/dev/null", "-jsonlines", "-cmd", ".bail off", database]
-        self.process = subprocess.Popen(command, stdin=-1, stdout=-1, stderr=subprocess.STDOUT, text=True)
+        self.process = subprocess.Popen(command, stdin=-1, stdout=-1, stderr=subprocess.STDOUT, text=True, env={"MANIAC_LOG": "off", **os.environ})
         atexit.register(self.kill)
         for extension in [TOOLS / "postgres_scanner", TOOLS / "ducklake"] + [DIST / "maniac"] * maniac:
             self(f"LOAD '{extension}.duckdb_extension'")

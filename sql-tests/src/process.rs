@@ -60,6 +60,8 @@ impl Process {
             .current_dir(directory)
             .env("HOME", directory)
             .env("TZ", "UTC")
+            // A line on standard error counts as the failure of a statement.
+            .env("MANIAC_LOG", "off")
             .envs(variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

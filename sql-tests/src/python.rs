@@ -89,6 +89,7 @@ impl Host {
             .args(["-c", &format!("{CONNECT}{script}")])
             .current_dir(self.directory.path())
             .env("PYTHONPATH", root.join(".venv/hosts").join(version))
+            .env("MANIAC_LOG", "off")
             .env("DIST", &self.tools.dist)
             .env("DUCKLAKE", &self.tools.ducklake)
             .env("SQLITE", &self.tools.sqlite3)

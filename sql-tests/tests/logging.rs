@@ -16,9 +16,7 @@ fn log_of_workload(level: Option<&str>) -> Option<String> {
         let mut session = Session::new(kind, &tools, directory.path());
         session.set_variable("MANIAC_KEY", KEY);
         session.set_variable("MANIAC_LOG_FILE", "maniac.log");
-        if let Some(level) = level {
-            session.set_variable("MANIAC_LOG", level);
-        }
+        session.set_variable("MANIAC_LOG", level.unwrap_or_default());
         session
     });
     sqlite.open("file:shop.maniac?vfs=maniac").unwrap();
@@ -43,8 +41,11 @@ fn log_of_workload(level: Option<&str>) -> Option<String> {
 }
 
 #[test]
-fn logging_is_off_by_default() {
-    assert_eq!(log_of_workload(None), None);
+fn only_errors_are_logged_by_default() {
+    let log = log_of_workload(None).unwrap();
+    assert!(log.lines().all(|line| line.contains(" ERROR ") && line.contains("mirror=\"stopped\"")), "{log}");
+    assert!(log.contains("column amount of table orders") && !log.contains("confidential"), "{log}");
+    assert_eq!(log_of_workload(Some("off")), None);
 }
 
 #[test]

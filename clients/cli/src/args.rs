@@ -503,6 +503,8 @@ fn json_object(text: &str) -> serde_json::Result<JsonObject> {
     serde_json::from_str(text)
 }
 
+pub const SNAPSHOT_MODES: [&str; 4] = ["initial", "when_needed", "always", "no_data"];
+
 #[derive(clap::Args)]
 pub struct Publish {
     pub store: PathBuf,
@@ -521,7 +523,7 @@ pub struct Publish {
     #[arg(long, value_name = "VERSION")]
     pub after: Option<String>,
     /// When to send all rows: to a new sink, also if its position is lost, at each start, or never
-    #[arg(long, value_name = "MODE", default_value = "initial", value_parser = ["initial", "when_needed", "always", "no_data"])]
+    #[arg(long, value_name = "MODE", default_value = "initial", value_parser = SNAPSHOT_MODES)]
     pub snapshot: String,
     /// Exit when the sink has the current head
     #[arg(long)]

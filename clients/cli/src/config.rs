@@ -7,12 +7,14 @@ use std::path::{Path, PathBuf};
 use maniac_base::{Kind, duration, size};
 use serde::Deserialize;
 
-use crate::context::is_url;
+use crate::context::{Context, Session, is_url, read_key};
 use crate::failure::{Failure, Result, at_path};
 use crate::file_pattern::FilePattern;
 use crate::mirror::{self, MirrorSettings};
 use crate::monitoring::{DashboardConfig, location};
+use crate::publish::PublishConfig;
 use crate::service::Service;
+use crate::transfer::options_text;
 
 /// Everything that one process serves.
 #[derive(Clone, Default, Deserialize)]
@@ -26,6 +28,8 @@ pub struct Config {
     #[serde(default)]
     pub mirror: Vec<MirrorSettings>,
     pub dashboard: Option<DashboardConfig>,
+    #[serde(default)]
+    pub publish: Vec<PublishConfig>,
 }
 
 impl Config {
@@ -61,7 +65,39 @@ impl Config {
             dashboard.resolve(directory);
             dashboard.options().validate().map_err(|error| format!("[dashboard]: {error}"))?;
         }
+        let mut labels = HashSet::new();
+        for (number, publish) in (1..).zip(&mut self.publish) {
+            publish.resolve(directory).map_err(|problem| format!("[[publish]] number {number} {problem}"))?;
+            if !labels.insert(publish.label.clone()) {
+                return Err(format!("[[publish]] number {number} repeats an earlier one: give it another `name`"));
+            }
+            let is_source = |path: &PathBuf| location(path) == location(&publish.store);
+            if let Some(source) = self.database.iter().find(|its| its.file.iter().chain(&its.store).any(is_source)) {
+                publish.keyfile = publish.keyfile.take().or(source.keyfile.clone());
+                if let Some(store) = &source.store {
+                    publish.store.clone_from(store);
+                }
+            }
+        }
         Ok(())
+    }
+
+    /// Checks the URLs and options of the buckets, without a request. At the start, a mistake in them
+    /// fails only its own database.
+    pub fn check_buckets(&self, context: &Context) -> Result {
+        let session = Session::without_store(context)?;
+        for service in self.database.iter().filter(|service| service.remote.is_some()) {
+            let options = options_text(service.remote_options.as_ref());
+            session.value("SELECT maniac_remote_check(?, ?)", (&service.remote, options))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the key files can be read.
+    pub fn check_keys(&self) -> Result {
+        let of_databases = self.database.iter().map(|service| &service.keyfile);
+        let mut paths = of_databases.chain(self.publish.iter().map(|publish| &publish.keyfile)).flatten();
+        paths.try_for_each(|path| read_key(path).map(drop))
     }
 }
 
@@ -70,6 +106,9 @@ fn resolve_database(
     directory: &Path,
     stores: &mut HashSet<String>,
 ) -> std::result::Result<(), String> {
+    if service.keyfile.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+        return Err("has an empty `keyfile`: name the file, or remove the setting".into());
+    }
     if let Some(file) = &service.file {
         service.pattern =
             FilePattern::parse(directory, file).map_err(|error| format!("has an invalid `file`: {error}"))?;

@@ -36,6 +36,16 @@ pub fn utf8(path: &Path) -> Result<&str> {
     path.to_str().ok_or_else(|| Failure::new(Kind::Input, format!("the path {} is not UTF-8", path.display())))
 }
 
+/// Reads a key file. A missing one is not `NotFound`, which a restore reserves for an empty bucket.
+pub fn read_key(path: &Path) -> Result<Vec<u8>> {
+    let reason = match fs::read(path) {
+        Ok(key) if key.trim_ascii().is_empty() => "is empty".to_owned(),
+        Ok(key) => return Ok(key),
+        Err(error) => format!("cannot be read: {error}"),
+    };
+    Err(Failure::new(Kind::Input, format!("the key file {} {reason}. Check that it is mounted", path.display())))
+}
+
 impl Context {
     pub fn database(&self, directory: &Path) -> Database {
         Database::new(directory).with_keyfile(self.keyfile.clone())
@@ -135,7 +145,7 @@ impl Session {
         sqlite_maniac::load()?;
         let session = Session { connection: Connection::open_in_memory()?, _interrupt: None }.watched();
         if let Some(path) = &context.keyfile {
-            session.value("SELECT maniac_key(?)", [fs::read(path).map_err(at_path(path))?])?;
+            session.value("SELECT maniac_key(?)", [read_key(path)?])?;
         }
         Ok(session)
     }

@@ -21,6 +21,7 @@ mod serve;
 mod service;
 mod service_log;
 mod signals;
+mod staging;
 mod stop;
 mod supervisor;
 mod sync;
@@ -47,9 +48,26 @@ fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     let context = Context { output: Output { json }, keyfile };
+    load_without_default_log();
     match signals::install().and_then(|()| run(&context, command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(json),
+    }
+}
+
+/// The command reports errors itself, so the extension's default log would repeat them, and would
+/// break the output of `--json`. Child processes keep their default.
+#[allow(unsafe_code, clippy::disallowed_methods, reason = "the command owns its process")]
+fn load_without_default_log() {
+    if ["MANIAC_LOG", "MANIAC_LOG_FILE"].iter().all(|name| std::env::var_os(name).is_none_or(|value| value.is_empty()))
+    {
+        // SAFETY: the process has one thread, and loading the extension starts none.
+        unsafe {
+            std::env::set_var("MANIAC_LOG", "off");
+            // A subcommand that needs the extension loads it again, and reports the failure.
+            let _ = sqlite_maniac::load();
+            std::env::remove_var("MANIAC_LOG");
+        }
     }
 }
 

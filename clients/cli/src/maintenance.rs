@@ -33,7 +33,8 @@ pub fn problems(status: &StoreStatus) -> Vec<String> {
 pub fn status(context: &Context, args: &Store) -> Result {
     let database = context.locate(&args.store)?;
     let described = describe(&Session::new(database.read(None, None)?), database.path())?;
-    let status = json!({"store": described.store, "follower": described.follower, "remote": described.remote});
+    let is_encrypted = Path::new(described.store["path"].as_str().unwrap_or_default()).join("KEY").exists();
+    let status = json!({"store": described.store, "follower": described.follower, "remote": described.remote, "encrypted": is_encrypted});
     let field = |table: &str, column: &str| text(&status[table][column]);
     let megabytes = |columns: &[&str]| {
         let bytes: f64 = columns.iter().filter_map(|column| status["store"][column].as_f64()).sum();
@@ -49,6 +50,7 @@ pub fn status(context: &Context, args: &Store) -> Result {
             megabytes(&["history_bytes"])
         ),
         format!("History:    from version {oldest} at {since}; the retention is {}", field("store", "retention")),
+        format!("Encrypted:  {}", if is_encrypted { "yes" } else { "no" }),
     ];
     if !status["follower"].is_null() {
         let [file, state, mode] = ["file", "state", "journal_mode"].map(|column| field("follower", column));

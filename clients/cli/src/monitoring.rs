@@ -161,6 +161,10 @@ impl Observer for Observers {
         self.collect(Observer::storage)
     }
 
+    fn publishers(&self) -> Vec<Value> {
+        self.collect(Observer::publishers)
+    }
+
     fn tiers(&self) -> Vec<Value> {
         self.collect(Observer::tiers)
     }

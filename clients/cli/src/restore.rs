@@ -1,7 +1,6 @@
 //! `maniac restore`, which makes a store or a plain file from a bucket or a backup.
 
-use std::fs::{self, File, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use maniac_base::Kind;
@@ -13,85 +12,247 @@ use sqlite_maniac::default_store;
 use crate::args::{Restore, Selection};
 use crate::context::{Context, Session, is_url, utf8};
 use crate::failure::{Failure, Result, at_path};
+use crate::service_log::log;
+use crate::staging::{DOWNLOAD, STORE, Staging};
 use crate::transfer::{committed_version, options_text};
 
 pub fn run(context: &Context, args: &Restore) -> Result {
     let target = args.target.display();
     if args.target.symlink_metadata().is_ok() {
-        return match args.if_missing {
-            true => {
-                context.output.done(&format!("{target} exists, so nothing was restored."), &json!({"version": null}))
-            }
-            false => {
-                Err(Failure::new(Kind::Exists, format!("{target} exists: choose another name, or pass --if-missing")))
-            }
-        };
+        if !args.if_missing {
+            return Err(Failure::new(
+                Kind::Exists,
+                format!("{target} exists: choose another name, or pass --if-missing"),
+            ));
+        }
+        discard_staging(&args.target, &default_store(&args.target)?);
+        return context.output.done(&format!("{target} exists, so nothing was restored."), &json!({"version": null}));
     }
-    let version = match args.target.extension().is_some_and(|extension| extension == "maniac") {
-        true => restore_store(context, args, &args.target)?,
-        false => restore_file(context, args)?,
+    let is_store = args.target.extension().is_some_and(|extension| extension == "maniac");
+    let version = match (is_url(&args.source), is_store) {
+        (true, true) => Source { context, args }.download(&args.target, args.at.as_deref())?,
+        (true, false) => restore_file(context, args, &default_store(&args.target)?)?,
+        (false, true) if args.at.is_some() => {
+            let message = "a backup directory is restored with all its versions: omit --at, or restore to a plain file";
+            return Err(Failure::new(Kind::Input, message));
+        }
+        (false, true) => Session::for_copying(&context.locate(args.source.as_ref())?, &Selection::default())?
+            .value("SELECT maniac_backup(?)", [utf8(&args.target)?])?,
+        (false, false) => {
+            let file = StagedFile::begin(context, &args.target)?;
+            let version = file.export(context.locate(args.source.as_ref())?.path(), args.at.clone(), &args.source)?;
+            file.publish().map(|()| version)?
+        }
     };
     context.output.done(&format!("Restored version {version} to {target}."), &json!({"version": version}))
 }
 
-fn restore_store(context: &Context, args: &Restore, directory: &Path) -> Result<Value> {
-    if is_url(&args.source) {
-        let parameters = (&args.source, utf8(directory)?, &args.at, options_text(args.options.as_ref()));
-        return Session::without_store(context)?.value("SELECT maniac_restore(?, ?, ?, ?)", parameters);
-    } else if args.at.is_some() {
-        let message = "a backup directory is restored with all its versions: omit --at, or restore to a plain file";
-        return Err(Failure::new(Kind::Input, message));
-    }
-    Session::for_copying(&context.locate(args.source.as_ref())?, &Selection::default())?
-        .value("SELECT maniac_backup(?)", [utf8(directory)?])
+/// Restores a plain file from a bucket, and makes `store` able to continue the bucket's history.
+/// Without `at`, it fails with `NotFound` only if the prefix is known to have no transaction.
+pub fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<Value> {
+    let source = Source { context, args };
+    let has_store = store.read_dir().map_or(store.exists(), |mut entries| entries.next().is_some());
+    let info = |message: &str| log(context, "info", &store.display().to_string(), message);
+    let version = match &args.at {
+        Some(at) => source.restore_version(Some(at), (!has_store).then_some(store)),
+        None if !has_store => source.restore_with_store(store),
+        None => match source.compare(store).map_err(not_empty)?.as_str() {
+            Some("equal") if source.is_drill() => source.restore_version(None, None),
+            Some("equal") => restore_from_store(context, store, &args.target),
+            Some("ahead") => {
+                info("it has commits that the bucket lacks, so the file is restored from it");
+                restore_from_store(context, store, &args.target)
+            }
+            Some("behind") if follower_state(context, store)?.is_none_or(|state| state == "stopped") => {
+                info("the bucket has all its commits and newer ones, so it is replaced");
+                source.restore_with_store(store)
+            }
+            Some("behind") => {
+                let message = format!("{} is older than the bucket, and in use: stop its follower", store.display());
+                Err(Failure::new(Kind::Busy, message))
+            }
+            _ => {
+                let (store, url, file) = (store.display(), &args.source, args.target.display());
+                let message = format!(
+                    "{store} has commits that {url} lacks, and does not continue that history. To restore from the \
+                     bucket, move the store away. To restore from the store, run `maniac restore {store} {file}`"
+                );
+                Err(Failure::new(Kind::Exists, message))
+            }
+        },
+    }?;
+    discard_staging(&args.target, store);
+    Ok(version)
 }
 
-/// Writes the plain file. From a bucket, its store is restored too, unless it exists or `--at` is
-/// given, so that `maniac follow` can continue the bucket's history.
-fn restore_file(context: &Context, args: &Restore) -> Result<Value> {
-    for suffix in ["-wal", "-shm", "-journal"] {
-        let leftover = PathBuf::from(format!("{}{suffix}", utf8(&args.target)?));
-        if leftover.exists() {
-            let message = format!(
-                "{} would corrupt the restored file: stop the application, and move it away",
-                leftover.display()
-            );
-            return Err(Failure::new(Kind::Exists, message));
-        }
-    }
-    let parent = args.target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(".".as_ref());
-    let staging = tempfile::Builder::new().prefix(".maniac-restore-").tempdir_in(parent).map_err(at_path(parent))?;
-    // The mode of an export depends on its directories, and this one must not count.
-    fs::set_permissions(&staging, Permissions::from_mode(0o711)).map_err(at_path(parent))?;
-    let (file, store) = (staging.path().join("file"), staging.path().join("store"));
-    let (source, at) = match is_url(&args.source) {
-        true => restore_store(context, args, &store).map(|_| (context.database(&store), None))?,
-        false => (context.locate(args.source.as_ref())?, args.at.clone()),
-    };
-    let source = Session::for_copying(&source, &Selection { branch: None, at })?;
-    let version = committed_version(&source, &args.source)?;
-    source.value("SELECT maniac_export(?)", [utf8(&file)?])?;
-    drop(source);
-
-    let beside = default_store(&args.target)?;
-    let keeps_store = is_url(&args.source) && args.at.is_none() && !beside.exists();
-    if keeps_store {
-        // The store is marked as following before it gets its name, which is before the file does.
-        assign(context, &store, &file)?;
-        Os.stat(&file).and_then(|file| hand_over(&store, file.access)).map_err(at_path(&beside))?;
-        fs::rename(&store, &beside).map_err(at_path(&beside))?;
-    }
-    // Unlike a rename, a link does not replace a file that an application has just created.
-    fs::hard_link(&file, &args.target).map_err(at_path(&args.target))?;
-    File::open(parent).and_then(|directory| directory.sync_all()).map_err(at_path(parent))?;
-    if keeps_store {
-        assign(context, &beside, &args.target)?;
+/// Writes a lost file from the newest version of its own store.
+pub fn restore_from_store(context: &Context, store: &Path, target: &Path) -> Result<Value> {
+    let file = StagedFile::begin(context, target)?;
+    let version = file.export(store, None, utf8(store)?)?;
+    file.publish()?;
+    if follower_state(context, store)?.is_some_and(|state| state == "stopped") {
+        assign(context, store, target)?;
     }
     Ok(version)
 }
 
+/// The bucket of a restore.
+struct Source<'a> {
+    context: &'a Context,
+    args: &'a Restore,
+}
+
+impl Source<'_> {
+    /// Returns true if the bucket's content must be checked, so that no local copy can stand in.
+    fn is_drill(&self) -> bool {
+        self.args.options.as_ref().is_some_and(|options| options.contains_key("integrity_check"))
+    }
+
+    fn download(&self, directory: &Path, at: Option<&str>) -> Result<Value> {
+        let parameters = (&self.args.source, utf8(directory)?, at, options_text(self.args.options.as_ref()));
+        Session::without_store(self.context)?.value("SELECT maniac_restore(?, ?, ?, ?)", parameters)
+    }
+
+    fn compare(&self, store: &Path) -> Result<Value> {
+        let branch =
+            self.context.database(store).read(None, None).map_err(Failure::from).map_err(|failure| Failure {
+                message: format!("{}. To restore without {}, move it away", failure.message, store.display()),
+                ..failure
+            })?;
+        let parameters = (&self.args.source, options_text(self.args.options.as_ref()));
+        Session::new(branch).value("SELECT maniac_remote_compare(?, ?)", parameters)
+    }
+
+    /// Downloads the newest version beside `store`, unless an earlier attempt has.
+    fn stage_newest(&self, store: &Path) -> Result<Staging> {
+        let staging = Staging::open(store).map_err(not_empty)?;
+        let staged = staging.path(STORE);
+        if staged.exists() {
+            match self.compare(&staged) {
+                Ok(comparison) if comparison == "equal" && !self.is_drill() => return Ok(staging),
+                Err(failure) if failure.is(Kind::Unavailable) || failure.is(Kind::Interrupted) => return Err(failure),
+                // A half-removed store must not keep its name.
+                _ => rename(&staged, &staging.path(DOWNLOAD))?,
+            }
+            fs::remove_dir_all(staging.path(DOWNLOAD)).map_err(at_path(&staged)).map_err(not_empty)?;
+        }
+        self.download(&staging.path(DOWNLOAD), None)?;
+        rename(&staging.path(DOWNLOAD), &staged)?;
+        Ok(staging)
+    }
+
+    /// Restores the newest version to the file and to `store`, which it replaces.
+    fn restore_with_store(&self, store: &Path) -> Result<Value> {
+        let file = StagedFile::begin(self.context, &self.args.target)?;
+        let staging = self.stage_newest(store)?;
+        let version = file.export(&staging.path(STORE), None, &self.args.source)?;
+        file.publish_with(&staging, store).map(|()| version)
+    }
+
+    /// Restores a version to the file. `new_store` gets the newest version, on top of which a
+    /// follower will record the file.
+    fn restore_version(&self, at: Option<&str>, new_store: Option<&Path>) -> Result<Value> {
+        let file = StagedFile::begin(self.context, &self.args.target)?;
+        let download = file.staging.path(DOWNLOAD);
+        self.download(&download, at)?;
+        let version = file.export(&download, None, &self.args.source)?;
+        fs::remove_dir_all(&download).map_err(at_path(&download))?;
+        match new_store.map(|store| (store, self.stage_newest(store))) {
+            Some((store, Ok(staging))) => file.publish_with(&staging, store)?,
+            Some((_, Err(failure))) if failure.is(Kind::Interrupted) => return Err(failure),
+            Some((store, Err(failure))) => {
+                let message = format!("it was not restored, so the file cannot continue in this prefix: {failure}");
+                log(self.context, "warning", &store.display().to_string(), &message);
+                file.publish()?;
+            }
+            None => file.publish()?,
+        }
+        Ok(version)
+    }
+}
+
+/// A plain file that gets its name once it is complete.
+struct StagedFile<'a> {
+    context: &'a Context,
+    target: &'a Path,
+    path: PathBuf,
+    staging: Staging,
+}
+
+impl<'a> StagedFile<'a> {
+    fn begin(context: &'a Context, target: &'a Path) -> Result<StagedFile<'a>> {
+        for suffix in ["-wal", "-shm", "-journal"] {
+            let leftover = format!("{}{suffix}", utf8(target)?);
+            if Path::new(&leftover).exists() {
+                let message =
+                    format!("{leftover} would corrupt the restored file: stop the application, and move it away");
+                return Err(Failure::new(Kind::Exists, message));
+            }
+        }
+        let staging = Staging::open(target).map_err(not_empty)?;
+        Ok(StagedFile { context, target, path: staging.path("file"), staging })
+    }
+
+    /// Writes a version of `store`, and returns its number. Errors name `source`.
+    fn export(&self, store: &Path, at: Option<String>, source: &str) -> Result<Value> {
+        let selection = Selection { branch: None, at };
+        let session = Session::for_copying(&self.context.database(store), &selection);
+        let session = if selection.at.is_some() { session? } else { session.map_err(not_empty)? };
+        let version = committed_version(&session, source)?;
+        session.value("SELECT maniac_export(?)", [utf8(&self.path)?]).map_err(not_empty)?;
+        Ok(version)
+    }
+
+    fn publish(&self) -> Result {
+        // Unlike a rename, a link does not replace a file that an application has just created.
+        let linked = fs::hard_link(&self.path, self.target).and_then(|()| sync_parent(self.target));
+        linked.map_err(at_path(self.target)).map_err(not_empty)
+    }
+
+    /// The store is marked as following before it gets its name, which is before the file does.
+    fn publish_with(&self, staging: &Staging, store: &Path) -> Result {
+        let staged = staging.path(STORE);
+        assign(self.context, &staged, &self.path)?;
+        let handed_over = Os.stat(&self.path).and_then(|file| hand_over(&staged, file.access));
+        handed_over.map_err(at_path(store)).map_err(not_empty)?;
+        if store.exists() {
+            rename(store, &staging.path("replaced"))?;
+        }
+        rename(&staged, store)?;
+        self.publish()?;
+        assign(self.context, store, self.target)
+    }
+}
+
+/// Keeps a missing local file from passing for an empty bucket, on which a container starts empty.
+fn not_empty(failure: Failure) -> Failure {
+    if failure.is(Kind::NotFound) { Failure::new(Kind::Unavailable, failure.message) } else { failure }
+}
+
+fn discard_staging(file: &Path, store: &Path) {
+    [file, store].into_iter().for_each(Staging::discard);
+}
+
+fn sync_parent(path: &Path) -> std::io::Result<()> {
+    File::open(path.with_file_name("."))?.sync_all()
+}
+
+fn rename(from: &Path, to: &Path) -> Result {
+    fs::rename(from, to).and_then(|()| sync_parent(to)).map_err(at_path(from)).map_err(not_empty)
+}
+
+/// Returns `None` if the store follows no file.
+fn follower_state(context: &Context, store: &Path) -> Result<Option<String>> {
+    let read =
+        || Session::new(context.database(store).read(None, None)?).value("SELECT max(state) FROM maniac_follower", []);
+    Ok(read().map_err(not_empty)?.as_str().map(str::to_owned))
+}
+
 /// Makes a store follow the file that was exported from it, without comparing the two.
 fn assign(context: &Context, store: &Path, file: &Path) -> Result {
-    let session = Session::new(context.database(store).branch("main")?);
-    session.value("SELECT maniac_follow(?, 'replace later')", [utf8(file)?]).map(drop)
+    let assign = || {
+        let session = Session::new(context.database(store).branch("main")?);
+        session.value("SELECT maniac_follow(?, 'replace later')", [utf8(file)?]).map(drop)
+    };
+    assign().map_err(not_empty)
 }

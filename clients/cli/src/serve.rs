@@ -17,6 +17,7 @@ use crate::context::{Context, Session};
 use crate::failure::{Failure, Result};
 use crate::mirror::MirrorService;
 use crate::monitoring::{DashboardConfig, Observers, ServedStore, location, start_server};
+use crate::publish::PublishService;
 use crate::service::{DatabaseService, Service};
 use crate::service_log::{ProblemLog, log};
 use crate::signals;
@@ -50,6 +51,7 @@ pub fn serve(context: &Context, args: &Serve) -> Result {
     signals::handle(&[SIGHUP], |_| request_reload())?;
     let config = Config::read(&args.config)?;
     if args.check {
+        config.check_buckets(context)?;
         let result = json!({"databases": config.database.len()});
         return context.output.done(&format!("{} is valid.", args.config.display()), &result);
     }
@@ -91,6 +93,9 @@ fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<S
     }
     for mirror in &config.mirror {
         services.push(Box::new(MirrorService::new(context, mirror.clone())));
+    }
+    for publish in &config.publish {
+        services.push(Box::new(PublishService::new(context, publish.clone())));
     }
     for (service, found) in patterns {
         if let Some((pattern, failure)) = service.file.as_ref().zip(found.failure.clone()) {
@@ -156,6 +161,7 @@ impl ActiveConfig<'_> {
 
     fn reload(&mut self, path: &Path) -> Result<Services> {
         let config = Config::read(path)?;
+        config.check_buckets(self.context).and_then(|()| config.check_keys())?;
         let matches = list_matches(&config, &[]);
         let services = services(self.context, &config, &matches)?;
         if config.dashboard != self.config.dashboard {

@@ -104,6 +104,9 @@ impl Publisher {
             )
         });
         self.listing.update(|status| {
+            if let (None, Err(error)) = (&status.error, &outcome) {
+                tracing::error!(kind = ?error.kind(), "publishing to Iceberg has stopped; see maniac_status()");
+            }
             status.error = outcome.as_ref().err().map(|error| (error.kind(), error.to_string()));
             status.errors += u64::from(outcome.is_err());
         });

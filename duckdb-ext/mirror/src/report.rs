@@ -46,7 +46,7 @@ impl fmt::Display for State {
 
 /// Waiting callers get an error after this many consecutive failures. Fewer failures are probably
 /// transient conflicts.
-const TOLERATED_FAILURES: u32 = 5;
+pub(crate) const TOLERATED_FAILURES: u32 = 5;
 
 /// A scheduled retry.
 #[derive(Clone, Copy, Debug)]

@@ -107,6 +107,23 @@ pub enum DatabaseCause {
 }
 
 impl Error {
+    /// Describes the error for a log, which must not contain the values of rows.
+    pub fn without_values(&self) -> String {
+        match self {
+            Error::Fenced(_) | Error::Gone(_) | Error::NewerFormat(_) | Error::HistoryPruned(_) | Error::Expired(_) => {
+                self.to_string()
+            }
+            Error::TypeMismatch { table, column, wanted, .. } => format!(
+                "a value in column {column} of table {table} is not a {wanted}: repair it, or change on_mismatch"
+            ),
+            Error::Transform { table, column, .. } => {
+                format!("{column} of table {table} cannot be computed for a row: repair it, or change the mapping")
+            }
+            Error::Database { class, .. } => format!("DuckDB has failed ({class:?}): see maniac_status()"),
+            _ => format!("an error of the kind '{}': see maniac_status()", self.kind().codes().name),
+        }
+    }
+
     /// Returns an [`Error::Input`].
     pub fn input(message: impl Into<String>) -> Error {
         Error::Input(message.into())

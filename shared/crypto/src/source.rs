@@ -71,8 +71,14 @@ fn ambient() -> Result<Option<GivenKey>, String> {
     if let Some(key) = PROCESS.lock().clone() {
         return Ok(Some(GivenKey { key, from: "maniac_key()".into(), choice: KeyChoice::Ambient }));
     }
-    let set = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-    if let Some(text) = set("MANIAC_KEY") {
+    let set = |name| match std::env::var_os(name) {
+        // Compose files and CI systems expand an undefined secret to an empty string.
+        Some(value) if value.is_empty() => {
+            Err(format!("the environment variable {name} is empty: give it a value, or unset it"))
+        }
+        value => Ok(value),
+    };
+    if let Some(text) = set("MANIAC_KEY")? {
         let text = Zeroizing::new(text.into_encoded_bytes());
         // Accept only hexadecimal: 32 characters are more likely a password than a raw key.
         let key = if text.trim_ascii().len() == 64 { MasterKey::parse(&text) } else { Err(crate::KeyError) };
@@ -80,7 +86,7 @@ fn ambient() -> Result<Option<GivenKey>, String> {
         let from = "the environment variable MANIAC_KEY".into();
         return Ok(Some(GivenKey { key, from, choice: KeyChoice::Ambient }));
     }
-    match set("MANIAC_KEYFILE") {
+    match set("MANIAC_KEYFILE")? {
         Some(path) => {
             let path = Path::new(&path);
             let from = format!("the key file {} (environment variable MANIAC_KEYFILE)", path.display());

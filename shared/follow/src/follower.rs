@@ -47,6 +47,15 @@ pub fn open_store(file: &Path, directory: &Path, key: &KeyChoice) -> Result<Arc<
     Ok(Store::open_with(directory, OpenOptions { create: true, ..maniac_remote::open_options() }, key)?)
 }
 
+fn check_in_place(store: &Store) -> Result<(), FollowError> {
+    if !store.is_in_place() {
+        let message =
+            format!("{} was moved, replaced or deleted while it was open: open it again", store.path().display());
+        return Err(FollowError::Reported { kind: Kind::NotFound, message });
+    }
+    Ok(())
+}
+
 fn check_format(file: &Path) -> Result<(), FollowError> {
     let path = Os.resolve(file).map_err(FollowError::io(file, "find"))?;
     if !is_plain_file(&path) {
@@ -101,11 +110,7 @@ impl FileFollower {
 
     fn prepare(store: &Arc<Store>, file: &Path, replaces: bool) -> Result<(Location, Arc<StatusFile>), FollowError> {
         check_format(file)?;
-        if !store.is_in_place() {
-            let message =
-                format!("{} was moved, replaced or deleted while it was open: open it again", store.path().display());
-            return Err(FollowError::Reported { kind: Kind::NotFound, message });
-        }
+        check_in_place(store)?;
         let (location, status) = (Location::of(file)?, Arc::new(StatusFile::open(store, Open::Create)?));
         let (path, is_running) = (location.path.clone(), is_running(store)?);
         let refuse = |reason: &str| Err(FollowError::refused(file, format!("{} {reason}", store.path().display())));
@@ -156,6 +161,7 @@ impl FileFollower {
     /// `Reported` if the file cannot be followed at present, and `Refused` if following has ended.
     pub fn check(&self) -> Result<(), FollowError> {
         if !self.is_alive() {
+            check_in_place(&self.store)?;
             return Err(FollowError::refused(&self.path, "its store was deleted, or has stopped following it"));
         }
         StatusFile::open(&self.store, Open::Read)?.read()?.error.map_or(Ok(()), Err)

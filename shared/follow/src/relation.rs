@@ -5,7 +5,7 @@ use std::sync::Arc;
 use maniac_base::Kind;
 use maniac_disk::Open;
 use maniac_history::relations::{Field, Relation, Rows, Type};
-use maniac_store::Store;
+use maniac_store::{Store, Task, TaskLock};
 
 use crate::corruption;
 use crate::error::FollowError;
@@ -41,6 +41,7 @@ pub fn follower(store: &Arc<Store>) -> Result<Rows, FollowError> {
         Some(error) if error.kind() == Kind::Full => "paused",
         Some(_) => "error",
         None if store.now_ms() - status.heartbeat_ms > HEARTBEAT_TIMEOUT_MS => "unresponsive",
+        None if TaskLock::is_taken(&**store.disk(), store.path(), Task::AwaitCheckpoint)? => "waiting",
         None if status.progress.0 < status.progress.1 => "comparing",
         None if corruption.is_some() => "corrupt",
         None => "following",

@@ -216,7 +216,7 @@ impl Worker {
         if !self.is_wanted()? {
             return Ok(false);
         } else if let Err(error) = maniac_remote::resume(&self.store) {
-            tracing::warn!(%error, "cannot start the uploader");
+            tracing::error!(%error, "cannot start the uploader");
         }
         self.reporter.status.heartbeat().map(|()| true)
     }
@@ -378,7 +378,7 @@ impl Worker {
             self.session.is_some() && !self.comparison_time.is_zero() && self.compared_at.elapsed() < RETRY_DELAY;
         if !is_busy || stale_time >= STALE_TIMEOUT && !is_progressing {
             if reporter.set_error(error.kind().label(error))? {
-                tracing::warn!(file = %self.location.path.display(), kind = ?error.kind(), "the file cannot be followed");
+                tracing::error!(file = %self.location.path.display(), kind = ?error.kind(), "the file cannot be followed; see maniac_follower");
             }
             reporter.answer(&self.store, request)?;
         }
@@ -402,7 +402,7 @@ impl Worker {
         self.lock = None;
         self.store.checkpointer().run_before_close();
         if let Err(error) = maniac_remote::finish(&self.store) {
-            tracing::warn!(%error, "the final upload failed");
+            tracing::error!(%error, "the final upload failed");
         }
     }
 
@@ -418,7 +418,7 @@ impl Worker {
                 Ok(_) => {}
                 Err(Stop::Gap(_)) => self.close_session(),
                 Err(Stop::Error(error)) => {
-                    tracing::warn!(%error, "cannot record the last transactions");
+                    tracing::error!(%error, "cannot record the last transactions");
                     break;
                 }
             }

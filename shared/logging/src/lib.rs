@@ -17,7 +17,7 @@ use maniac_disk::os::duplicate_stderr;
 use crate::filter::Filter;
 use crate::subscriber::LineSubscriber;
 
-/// Starts logging if `MANIAC_LOG` asks for it. Only the first call has an effect.
+/// Starts logging, by default only of errors. Only the first call has an effect.
 ///
 /// An invalid setting is reported on standard error and leaves logging off. It never prevents the
 /// host from opening its databases.
@@ -35,7 +35,7 @@ pub fn init() {
 
 fn install() -> Result<(), String> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-    let Some(directives) = variable("MANIAC_LOG") else { return Ok(()) };
+    let directives = variable("MANIAC_LOG").unwrap_or_else(|| "error".into());
     let Some(filter) = Filter::parse(&directives.to_string_lossy())? else { return Ok(()) };
     let output = match variable("MANIAC_LOG_FILE") {
         Some(path) => File::options()

@@ -62,6 +62,7 @@ function showOverview(overview) {
   element("version").textContent = overview.version;
   render("problems", sections.problems, { problems: overview.problems, problem_count: problems, shows_values: overview.shows_values });
   render("mirrors", sections.mirrors, overview);
+  render("publishers", sections.publishers, overview.publishers);
   render("tiers", sections.tiers, overview.tiers);
 }
 

@@ -53,6 +53,16 @@ export function mirrors({ mirrors, mirror_count, sample_interval_ms, stores }) {
   return [heading("Mirrors"), html("div", { class: "cards" }, mirrors.map(card)), omitted(mirror_count, mirrors.length, "mirrors")];
 }
 
+export function publishers(rows) {
+  return rows.length ? [heading("Publishers"), table("Publishers", rows, {
+    Publisher: (row) => row.publisher,
+    State: (row) => state(row.error_kind == null ? "Streaming" : "Error"),
+    Version: (row) => row.version,
+    Lag: (row) => duration(row.lag_ms),
+    Events: (row) => count(row.events),
+  })] : null;
+}
+
 export function tiers(rows) {
   return rows.length ? [heading("Tiers in the lake"), table("Tiers", rows, {
     Mirror: (row) => row.mirror,

@@ -69,6 +69,13 @@ groups:
         annotations:
           summary: "The history of {{ $labels.store }} is being pruned for lack of disk space."
 
+      - alert: ManiacPublisherStopped
+        expr: maniac_publisher_up == 0 or maniac_publisher_lag_seconds > 600
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The events of {{ $labels.publisher }} are not sent. See the service's log."
+
       - alert: ManiacFollowerStopped
         expr: maniac_follower_up == 0
         for: 1m

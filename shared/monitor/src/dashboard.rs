@@ -45,6 +45,7 @@ const MIRROR_COLUMNS: &[&str] = &[
     "flushed_version",
     "unflushed_rows",
 ];
+const PUBLISHER_COLUMNS: &[&str] = &["publisher", "version", "lag_ms", "events", "error_kind"];
 const MIGRATION_COLUMNS: &[&str] = &["name", "branch", "state", "percent", "lag_versions", "lag_ms", "cutover_version"];
 
 /// The handler of a monitoring server.
@@ -134,6 +135,7 @@ impl Dashboard {
             "problems": problems.iter().take(MAX_LISTED).map(describe).collect::<Value>(),
             "mirror_count": observation.mirrors.len(),
             "mirrors": mirrors.collect::<Value>(),
+            "publishers": observation.publishers.iter().map(|row| project(row, PUBLISHER_COLUMNS)).collect::<Value>(),
             "tiers": self.observer.tiers(),
             "stores": observation.stores.iter().map(|status| status.location.as_str()).collect::<Value>(),
         })

@@ -49,6 +49,15 @@ const MIRROR: &[Definition<Value>] = &[
     ("maniac_iceberg_lag_versions", "The applied version minus the one published to Iceberg.", |row| Some(row["applied_version"].as_f64()? - row["iceberg_version"].as_f64()?)),
 ];
 
+#[rustfmt::skip]
+const PUBLISHER: &[Definition<Value>] = &[
+    ("maniac_publisher_up", "1 unless the publisher is starting or has failed.", |row| flag(row["error_kind"].is_null())),
+    ("maniac_publisher_version", "The newest version whose events the sink has.", |row| row["version"].as_f64()),
+    ("maniac_publisher_lag_seconds", "The age of the oldest commit that the sink lacks.", |row| seconds(&row["lag_ms"])),
+    ("maniac_publisher_events_total", "The events that the sink has confirmed.", |row| row["events"].as_f64()),
+    ("maniac_publisher_errors_total", "The failed attempts to publish.", |row| row["errors"].as_f64()),
+];
+
 const STORAGE: &[Definition<Value>] =
     &[("maniac_storage_bytes", "The size of a database or lake that holds mirrors.", |row| row["bytes"].as_f64())];
 
@@ -67,7 +76,7 @@ const STORE: &[Definition<StoreStatus>] = &[
     ("maniac_backup_up", "1 unless uploads to the bucket fail or have stopped.", |status| is_up(status, "backup").filter(|_| !status.remote.is_null())),
     ("maniac_backup_version", "The newest version in the bucket.", |status| status.remote["version"].as_f64()),
     ("maniac_backup_lag_seconds", "The age of the oldest commit that is not in the bucket.", |status| seconds(&status.remote["lag_ms"])),
-    ("maniac_backup_lag_bytes", "The size of the log that is not in the bucket.", |status| status.remote["lag_bytes"].as_f64()),
+    ("maniac_backup_lag_bytes", "The size of the log and the packs that are not in the bucket.", |status| status.remote["lag_bytes"].as_f64()),
     ("maniac_backup_requests_total", "The requests to the bucket.", |status| status.remote["requests"].as_f64()),
     ("maniac_backup_sent_bytes_total", "The bytes sent to the bucket.", |status| status.remote["sent_bytes"].as_f64()),
     ("maniac_backup_failures_total", "The failed attempts to upload.", |status| status.remote["failures"].as_f64()),
@@ -101,13 +110,14 @@ fn is_up(status: &StoreStatus, component: &str) -> Option<f64> {
 type Labels = Vec<(&'static str, String)>;
 
 /// Returns all samples. Those of one metric are adjacent.
-pub fn samples(Observation { mirrors, storage, stores }: &Observation) -> Vec<Sample> {
+pub fn samples(Observation { mirrors, publishers, storage, stores }: &Observation) -> Vec<Sample> {
     let label = |name, row: &Value| (name, text(&row[name]).to_owned());
     let store = |status: &StoreStatus| ("store", status.location.clone());
     let nodes = stores.iter().flat_map(|status| {
         status.cluster.iter().map(move |node| (vec![store(status), ("node", node["node"].to_string())], node))
     });
     let mut samples = evaluate(MIRROR, mirrors.iter().map(|row| (vec![label("mirror", row)], row)));
+    samples.extend(evaluate(PUBLISHER, publishers.iter().map(|row| (vec![label("publisher", row)], row))));
     samples.extend(evaluate(STORAGE, storage.iter().map(|row| (vec![label("database", row)], row))));
     samples.extend(evaluate(STORE, stores.iter().map(|status| (vec![store(status)], status))));
     samples.extend(evaluate(NODE, nodes));

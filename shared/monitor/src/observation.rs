@@ -77,6 +77,12 @@ pub trait Observer: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the `publisher`, `version`, `lag_ms`, `events`, `errors`, `error_kind` and `last_error`
+    /// of each publisher of change events.
+    fn publishers(&self) -> Vec<Value> {
+        Vec::new()
+    }
+
     /// Returns the `database` and the `bytes` of each database or lake that holds mirrors.
     fn storage(&self) -> Vec<Value> {
         Vec::new()
@@ -152,6 +158,8 @@ impl StoreStatus {
 pub struct Observation {
     /// The result of [`Observer::mirrors`].
     pub mirrors: Vec<Value>,
+    /// The result of [`Observer::publishers`].
+    pub publishers: Vec<Value>,
     /// The result of [`Observer::storage`].
     pub storage: Vec<Value>,
     /// The state of each store.
@@ -167,7 +175,7 @@ impl Observation {
     /// Omits the sizes of the targets, because a lake's catalog may be slow to answer.
     pub(crate) fn without_storage(observer: &dyn Observer) -> Observation {
         let stores = observer.stores().iter().map(|reader| StoreStatus::read(&**reader)).collect();
-        Observation { mirrors: observer.mirrors(), storage: Vec::new(), stores }
+        Observation { mirrors: observer.mirrors(), publishers: observer.publishers(), storage: Vec::new(), stores }
     }
 }
 

@@ -12,11 +12,11 @@ const MAX_OVERDUE_MS: u64 = 600_000;
 pub struct Problem {
     /// The mirror's name, the store's directory or the process id.
     pub subject: String,
-    /// One of `mirror`, `store`, `follower`, `backup`, `cluster` and `process`.
+    /// One of `mirror`, `publisher`, `store`, `follower`, `backup`, `cluster` and `process`.
     pub component: &'static str,
     /// What has happened. It never contains a row value.
     pub summary: String,
-    /// The mirror's own message, which may quote row values.
+    /// The mirror's or the publisher's own message, which may quote row values.
     pub detail: Option<String>,
     /// What the user can do.
     pub advice: String,
@@ -31,7 +31,8 @@ pub fn problems(observation: &Observation) -> Vec<Problem> {
         let (subject, advice) = (std::process::id().to_string(), advice_for("internal"));
         Problem { subject, component: "process", summary: panic.to_owned(), detail: None, advice }
     });
-    mirrors.chain(observation.stores.iter().flat_map(store_problems)).chain(panic).collect()
+    let publishers = observation.publishers.iter().filter_map(publisher_problem);
+    mirrors.chain(publishers).chain(observation.stores.iter().flat_map(store_problems)).chain(panic).collect()
 }
 
 /// Returns the problems in a row of `maniac_status`. A paused mirror has none, because its user
@@ -76,6 +77,17 @@ pub fn mirror_problems(status: &Value) -> Vec<Problem> {
     failed.into_iter().chain(stopped).collect()
 }
 
+fn publisher_problem(row: &Value) -> Option<Problem> {
+    let kind = row["error_kind"].as_str()?;
+    Some(Problem {
+        subject: text(&row["publisher"]).to_owned(),
+        component: "publisher",
+        summary: format!("no events are sent, because of an error of the kind '{kind}': see the service's log"),
+        detail: row["last_error"].as_str().map(str::to_owned),
+        advice: advice_for(kind),
+    })
+}
+
 /// Returns the problems of a store, of the follower of its plain file, of its backup and of its
 /// cluster.
 pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
@@ -104,6 +116,14 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
         "error" => add("follower", text(&status.follower["last_error"]), "Correct the cause. The follower retries."),
         "paused" => add("follower", text(&status.follower["last_error"]), "Free disk space. The follower resumes."),
         "stopped" => add("follower", &format!("no process is following {file}"), "Run `maniac follow` on the file."),
+        "waiting" => {
+            let summary = format!("a large commit of {file} waits for the process that holds the checkpoint lock");
+            add(
+                "follower",
+                &summary,
+                "Let the backup, check or checkpoint finish. If it is suspended, resume or end it.",
+            );
+        }
         "unresponsive" => {
             let summary = format!("the process that follows {file} is suspended or blocked");
             add("follower", &summary, "Resume or restart that process, and check its disk.");

@@ -274,7 +274,7 @@ async fn monitor(store: Weak<Store>, nodes: Arc<Upstreams>) {
         };
         let mut stalled = nodes.stalled.lock();
         if let (None, Some(reason)) = (&*stalled, &reason) {
-            tracing::warn!(version = %progress.0, reason, "read replica is stalled");
+            tracing::error!(version = %progress.0, reason, "read replica is stalled");
         }
         *stalled = reason.map(|reason| (stalled.as_ref().map_or(asked, |(since, _)| *since), reason));
     }

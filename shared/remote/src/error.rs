@@ -25,6 +25,12 @@ pub enum RemoteError {
     /// The bucket has no root under the prefix.
     #[error("{url} has no store: check the bucket and the prefix")]
     Empty { url: String },
+    /// The prefix has no store that can be restored, but is not empty either.
+    #[error("{url} has no store, but has other objects such as {object}: check the prefix, or choose an empty one")]
+    NotEmpty { url: String, object: String },
+    /// The prefix has a store, but something that its newest version needs is missing.
+    #[error(transparent)]
+    Unrestorable(Box<RemoteError>),
     /// The prefix belongs to a different store.
     #[error("{url} has another store already: choose another prefix")]
     AnotherStore { url: String },
@@ -90,6 +96,8 @@ impl RemoteError {
         match self {
             RemoteError::Store(error) => error.kind(),
             RemoteError::Storage { kind, .. } => *kind,
+            RemoteError::NotEmpty { .. } => Kind::Input,
+            RemoteError::Unrestorable(_) => Kind::Corrupt,
             RemoteError::Empty { .. } | RemoteError::OutOfRange { .. } => Kind::NotFound,
             RemoteError::Corrupt { .. } | RemoteError::Incomplete { .. } => Kind::Corrupt,
             RemoteError::NewerFormat { .. } => Kind::NewerFormat,
@@ -120,9 +128,43 @@ pub fn io(path: &Path, action: &'static str) -> impl FnOnce(std::io::Error) -> R
     move |source| StoreError::from(LogError::Io { path, action, source }).into()
 }
 
-/// Returns the text of a failed request, without passwords, signatures and tokens.
+/// The codes with which servers say that the bucket itself does not exist.
+const NO_BUCKET: &[&str] = &["NoSuchBucket", "ContainerNotFound"];
+
+/// Texts that identify the cause of a failed request, and its remedy. The first match counts.
+const REMEDIES: [(&[&str], &str); 9] = [
+    (NO_BUCKET, "Create the bucket, or correct its name"),
+    (&["RequestTimeTooSkewed"], "Correct this machine's clock"),
+    (&["ExpiredToken"], "Renew the credentials"),
+    (&["InvalidAccessKeyId", "SignatureDoesNotMatch", "401 Unauthorized"], "Correct the credentials"),
+    (&["AuthorizationHeaderMalformed", "incorrectly configured region"], "Set the bucket's region"),
+    (&["403 Forbidden"], "Allow these credentials to read, write and list the prefix"),
+    (
+        &["peer certificate"],
+        "Check the server's name, and install its CA or name that in AWS_CA_BUNDLE or SSL_CERT_FILE",
+    ),
+    (&["//169.254.169.254/"], "Set credentials, because this machine has no role"),
+    (&["error sending request"], "Check the endpoint, the server and the network"),
+];
+
+/// Returns true if the bucket itself does not exist, which servers report like a missing object.
+pub fn lacks_bucket(error: &object_store::Error) -> bool {
+    let text = error.to_string();
+    NO_BUCKET.iter().any(|code| text.contains(&format!("<Code>{code}<")))
+}
+
+/// Returns the cause of a failed request and its remedy, without passwords, signatures and tokens.
 pub fn reason(error: &object_store::Error) -> String {
-    maniac_base::redact(&without_secrets(&error.to_string()))
+    let mut text = error.to_string();
+    let cause = std::iter::successors(std::error::Error::source(error), |error| error.source()).last();
+    if let Some(cause) = cause.map(ToString::to_string).filter(|cause| !text.contains(cause)) {
+        text = format!("{text}: {cause}");
+    }
+    let text = maniac_base::redact(&without_secrets(&text));
+    match REMEDIES.iter().find(|(signs, _)| signs.iter().any(|sign| text.contains(sign))) {
+        Some((_, remedy)) => format!("{}. {remedy}", text.trim_end_matches(['.', ':'])),
+        None => text,
+    }
 }
 
 fn without_secrets(text: &str) -> String {

@@ -28,6 +28,9 @@ pub(crate) fn bulk_writer(first_pack: u32) -> LockName {
 /// Held while checkpoints are written, pruned, re-encrypted, copied or checked.
 pub(crate) const CHECKPOINT: LockName = LockName::Other(4);
 
+/// An unlimited wait for the checkpoint lock becomes visible to other processes after this time.
+const LONG_WAIT: Duration = Duration::from_secs(10);
+
 /// A task that only one process at a time performs for a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Task {
@@ -45,6 +48,8 @@ pub enum Task {
     Sync = 13,
     /// Starting, finishing or rolling back an online migration.
     Migrate = 14,
+    /// Waiting for the checkpoint lock without a timeout, after ten seconds of it.
+    AwaitCheckpoint = 15,
 }
 
 /// The exclusive right to perform a [`Task`]. Dropping it releases the lock.
@@ -99,10 +104,13 @@ impl CheckpointLock {
     /// Returns `None` if the lock is still busy after `timeout`.
     pub fn take(log: &Log, timeout: Duration) -> Result<Option<CheckpointLock>, StoreError> {
         let (disk, file) = (log.disk(), LockFile::open(&**log.disk(), log.path())?);
-        let start_ns = disk.monotonic_ns();
+        let (start_ns, mut marker) = (disk.monotonic_ns(), None);
         while !file.try_lock(CHECKPOINT)? {
-            if Duration::from_nanos(disk.monotonic_ns() - start_ns) >= timeout {
+            let waited = Duration::from_nanos(disk.monotonic_ns() - start_ns);
+            if waited >= timeout {
                 return Ok(None);
+            } else if timeout == Duration::MAX && waited >= LONG_WAIT && marker.is_none() {
+                marker = TaskLock::take(&**disk, log.path(), Task::AwaitCheckpoint)?;
             }
             disk.sleep(Duration::from_millis(10));
         }

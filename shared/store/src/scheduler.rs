@@ -98,7 +98,7 @@ impl CheckpointScheduler {
     /// Records the error of an automatic checkpoint, or `None` if it succeeded.
     pub fn record_outcome(&self, disk: &dyn Disk, error: Option<StoreError>) {
         if let Some(error) = &error {
-            tracing::warn!(%error, "automatic checkpoint failed");
+            tracing::error!(%error, "automatic checkpoint failed");
         }
         let failure = error.map(|error| (disk.monotonic_ns(), error.to_string()));
         *self.failure.lock() = failure;
@@ -150,7 +150,7 @@ impl<S: Send + Sync + 'static> ReencryptionScheduler<S> {
                     Ok(true) => (),
                     Ok(false) => return running.store(false, Release),
                     Err(error) => {
-                        tracing::warn!(%error, "background re-encryption failed; this process will not retry");
+                        tracing::error!(%error, "background re-encryption failed; this process will not retry");
                         return;
                     }
                 }

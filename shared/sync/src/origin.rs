@@ -383,10 +383,7 @@ pub(crate) fn read_header(
 ) -> Result<Option<Header>> {
     let name = commit_name(sequence);
     let bytes = match location.bucket.get_range(&name, 0..HEADER as u64, should_continue) {
-        // This kind includes refused credentials, which `get` distinguishes from a missing object.
-        Err(error) if error.kind() == Kind::NotFound => {
-            location.bucket.get(&name, should_continue)?.map(|(bytes, _)| bytes)
-        }
+        Err(error) if error.kind() == Kind::NotFound => None,
         bytes => Some(bytes?),
     };
     bytes.map(|bytes| Header::decode(&bytes).map_err(|defect| unreadable(location, &name, defect))).transpose()

@@ -289,6 +289,13 @@ pub static FUNCTIONS: &[Function] = &[
         call: |context| remote::aside(context).map(Value::from),
     },
     Function {
+        name: "maniac_remote_check",
+        description: "Checks the URL and the options of a bucket without a request, and returns the URL.",
+        parameters: &["url", "[options]"],
+        access: Access::DirectOnly,
+        call: |context| remote::check(context).map(Value::from),
+    },
+    Function {
         name: "maniac_remote_compare",
         description: "Compares the store with a prefix: equal, ahead, behind, diverged or unrelated.",
         parameters: &["url", "[options]"],

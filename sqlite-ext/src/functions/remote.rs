@@ -53,6 +53,11 @@ pub fn lease(context: &Context<'_>) -> Result<String> {
     Ok(state.to_string())
 }
 
+pub fn check(context: &Context<'_>) -> Result<String> {
+    let (url, options) = bucket(context)?;
+    Ok(maniac_remote::Bucket::open(&url, &options).map_err(sql)?.url().to_owned())
+}
+
 pub fn compare(context: &Context<'_>) -> Result<String> {
     let ((url, options), should_continue) = (bucket(context)?, should_continue(context)?);
     let comparison = with_store(context, |database| {

@@ -96,8 +96,10 @@ fn start(db: &Connection, interval: Duration, main: Branch, options: Options) ->
     BackgroundThread::spawn("maniac-sync", move |control| {
         while control.should_continue() {
             let error = maniac_merge::sync(&main, &options, foreign_keys, &|| control.should_continue()).err();
-            if let Some(error) = error.as_ref().filter(|_| control.should_continue()) {
-                tracing::warn!(kind = ?error.kind(), "a background sync failed");
+            if let Some(error) =
+                error.as_ref().filter(|_| control.should_continue() && control.last_error.lock().is_none())
+            {
+                tracing::error!(kind = ?error.kind(), "a background sync failed; retrying");
             }
             *control.last_error.lock() = error.map(|error| VfsError::from(error).labelled());
             control.sleep(interval);

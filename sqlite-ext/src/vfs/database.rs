@@ -85,7 +85,7 @@ impl Database {
         maniac_cluster::check_supported(&store)?;
         maniac_cluster::attach(&store);
         if let Err(error) = maniac_remote::resume(&store) {
-            tracing::warn!(%error, "cannot start the uploader");
+            tracing::error!(%error, "cannot start the uploader");
             warn(&format!("cannot upload {}: {error}", store.path().display()));
         }
         Ok(store)

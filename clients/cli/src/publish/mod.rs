@@ -10,233 +10,33 @@ mod file;
 mod kafka;
 #[cfg(feature = "nats")]
 mod nats;
+mod progress;
+mod publisher;
+mod service;
 mod sink;
 #[cfg(test)]
 mod tests;
 
-use std::path::PathBuf;
-use std::time::Duration;
-
-use maniac_base::Kind;
-use serde_json::{Value, json};
-use sqlite_maniac::rusqlite::{self, Row};
+use serde_json::json;
 
 use self::destination::Destination;
-use self::sink::{Event, Sink, SinkState};
-use crate::args::{Publish, Selection};
-use crate::context::{Context, Session, utf8};
-use crate::failure::{Failure, Result};
+use self::progress::{Counters, Progress};
+use self::publisher::Publisher;
+pub use self::service::{PublishConfig, PublishService};
+use crate::args::Publish;
+use crate::context::Context;
+use crate::failure::Result;
 use crate::signals;
 
-/// A batch ends with the transaction that gives it this many events.
-const BATCH_EVENTS: usize = 1_000;
-/// A larger transaction is divided into batches of this many events or bytes.
-const MAX_BATCH_EVENTS: usize = 10_000;
-const MAX_BATCH_BYTES: usize = 8 << 20;
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-
 pub fn run(context: &Context, args: &Publish) -> Result {
-    let destination = Destination::parse(&args.url)?;
-    let session = context.open(&args.store, &Selection { branch: args.branch.clone(), at: None })?;
-    if args.store.is_file() && args.branch.as_ref().is_none_or(|branch| branch == "main") {
-        session.value("SELECT maniac_follow(?)", [utf8(&args.store)?])?;
-    }
-    let tables = (!args.tables.is_empty()).then(|| json!(args.tables).to_string());
-    // The first event is on the topic NAME.transaction. Reading it also checks the name.
-    let topic =
-        session.value("SELECT topic FROM maniac_events WHERE name = ? AND snapshot = 'no_data'", [&args.name])?;
-    let name = topic.as_str().and_then(|topic| topic.split('.').next()).unwrap_or_default().to_owned();
-    let log = Log { json: context.output.json, problem: String::new() };
-    let store = session.value("SELECT path FROM maniac_store", [])?.as_str().unwrap_or_default().into();
-    let mode = &args.snapshot;
-    let mut publisher =
-        Publisher { args, session, store, name, tables, mode, position: None, version: 0, events: 0, log };
-    match publisher.run(&destination) {
+    let (destination, progress) = (Destination::parse(&args.url)?, Progress::new(context, None));
+    match Publisher::open(context, args, progress.clone(), None)?.run(&destination) {
         Err(_) if !args.once && signals::check().is_err() => Ok(()),
         Ok(()) if !matches!(destination, Destination::Stdout) => {
-            let Publisher { events, version, .. } = publisher;
-            let text = format!("Published {events} events, up to version {version}.");
+            let Counters { events, version, .. } = *progress.counters();
+            let text = format!("Published {events} events, up to version {}.", version.unwrap_or(0));
             context.output.done(&text, &json!({"events": events, "version": version}))
         }
         outcome => outcome,
     }
-}
-
-/// Writes to standard error, and omits repetitions of a problem.
-struct Log {
-    json: bool,
-    problem: String,
-}
-
-impl Log {
-    fn write(&self, level: &str, message: &str) {
-        match self.json {
-            true => eprintln!("{}", json!({"level": level, "message": message})),
-            false => eprintln!("maniac: {level}: {message}"),
-        }
-    }
-
-    fn problem(&mut self, message: String) {
-        if message != self.problem {
-            self.write("error", &message);
-            self.problem = message;
-        }
-    }
-}
-
-struct Publisher<'a> {
-    args: &'a Publish,
-    session: Session,
-    /// The store's directory.
-    store: PathBuf,
-    name: String,
-    /// A JSON array.
-    tables: Option<String>,
-    /// The snapshot mode of the next query.
-    mode: &'a str,
-    /// The position of the sink's last event.
-    position: Option<String>,
-    /// The newest version whose events have been read.
-    version: i64,
-    /// The number of events that the sink has confirmed.
-    events: usize,
-    log: Log,
-}
-
-impl Publisher<'_> {
-    /// Publishes until a signal or a lasting failure, or with `--once` up to the head.
-    fn run(&mut self, destination: &Destination) -> Result {
-        let mut sink = self.connect(destination)?;
-        if self.args.once {
-            return self.send_pending(&mut *sink);
-        }
-        self.log.write("info", &format!("publishing {} to {destination}", self.name));
-        loop {
-            let mut failure = match self.send_pending(&mut *sink).and_then(|()| self.wait()) {
-                Ok(()) => continue,
-                Err(failure) => failure,
-            };
-            sink = loop {
-                if !failure.is(Kind::Unavailable) || !matches!(destination, Destination::Broker(_)) {
-                    return Err(failure);
-                }
-                self.log.problem(format!("{}; retrying", failure.message));
-                signals::sleep(RETRY_DELAY)?;
-                match self.connect(destination) {
-                    Ok(sink) => break sink,
-                    Err(again) => failure = again,
-                }
-            };
-        }
-    }
-
-    /// Opens the sink, and takes the position from it.
-    fn connect(&mut self, destination: &Destination) -> Result<Box<dyn Sink>> {
-        let (sink, state) = destination.open(&self.name, &self.store)?;
-        self.position = match resume_point(self.args, state, self.position.take(), self.events > 0) {
-            Resume::After(position) => position,
-            Resume::Snapshot => {
-                self.mode = "always";
-                None
-            }
-            Resume::Lost => {
-                let message = format!(
-                    "{destination} has deleted the last event of {}, which had the position. Give --after with the \
-                     position that the consumers have reached, or --snapshot when_needed for a new snapshot",
-                    self.name
-                );
-                return Err(Failure::new(Kind::NotFound, message));
-            }
-        };
-        Ok(sink)
-    }
-
-    /// Sends the events up to the head.
-    fn send_pending(&mut self, sink: &mut dyn Sink) -> Result {
-        const EVENTS: &str =
-            "SELECT version, op, topic, key, value, position FROM maniac_events(?, NULL, NULL, ?, ?, ?)";
-        let Publisher { session, name, tables, mode, position, version, events, log, .. } = self;
-        let explain = |error| session.explain(error);
-        if *version == 0 {
-            *version = session.value("SELECT maniac_head()", [])?.as_i64().unwrap_or(0);
-        }
-        let mut statement = session.connection().prepare_cached(EVENTS).map_err(explain)?;
-        let mut rows = statement.query((&*position, &*name, &*tables, *mode)).map_err(explain)?;
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        loop {
-            let next = rows.next().and_then(|row| row.map(read).transpose());
-            let (is_due, outcome) = match next {
-                Ok(Some((of, is_last, event))) => {
-                    (*version, bytes) = (of.max(*version), bytes + event.value.as_ref().map_or(0, String::len));
-                    batch.push(event);
-                    let limit = if is_last { BATCH_EVENTS } else { MAX_BATCH_EVENTS };
-                    (batch.len() >= limit || bytes >= MAX_BATCH_BYTES, None)
-                }
-                // The events before an error are valid.
-                end => (true, Some(end.map(drop).map_err(explain))),
-            };
-            if is_due && let Some(last) = batch.last() {
-                let (last, count) = (last.position.clone(), batch.len());
-                sink.send(std::mem::take(&mut batch))?;
-                (*position, *events, bytes) = (Some(last), *events + count, 0);
-                if *mode == "always" {
-                    *mode = "when_needed";
-                }
-                if !std::mem::take(&mut log.problem).is_empty() {
-                    log.write("info", "recovered");
-                }
-            }
-            if let Some(outcome) = outcome {
-                return outcome;
-            }
-        }
-    }
-
-    /// Waits for a commit. Meanwhile it reports the problems of a followed file.
-    fn wait(&mut self) -> Result {
-        loop {
-            signals::check()?;
-            let explain = |error| self.session.explain(error);
-            let statement = self.session.connection().prepare_cached("SELECT maniac_wait_commit(?, '1 second')");
-            let head: i64 =
-                statement.and_then(|mut it| it.query_row([self.version], |row| row.get(0))).map_err(explain)?;
-            if head > self.version {
-                self.version = head;
-                return Ok(());
-            }
-            if let Value::String(error) = self.session.value("SELECT max(last_error) FROM maniac_follower", [])? {
-                self.log.problem(error);
-            }
-        }
-    }
-}
-
-/// Where a publisher continues.
-#[derive(Debug, PartialEq)]
-enum Resume {
-    After(Option<String>),
-    Snapshot,
-    Lost,
-}
-
-/// `own` is the position that this publisher has reached.
-fn resume_point(args: &Publish, state: SinkState, own: Option<String>, has_published: bool) -> Resume {
-    match state {
-        SinkState::At(position) => Resume::After(Some(position)),
-        SinkState::Empty if !has_published => Resume::After(args.after.clone()),
-        SinkState::Expired if has_published => Resume::After(own),
-        SinkState::Expired if args.after.is_some() => Resume::After(args.after.clone()),
-        _ if matches!(args.snapshot.as_str(), "when_needed" | "always") => Resume::Snapshot,
-        _ => Resume::Lost,
-    }
-}
-
-/// Returns an event with its version, and whether it is the last one of that version.
-fn read(row: &Row<'_>) -> rusqlite::Result<(i64, bool, Event)> {
-    let is_last = matches!(row.get_ref(1)?.as_bytes(), Ok(b"end" | b"heartbeat"));
-    Ok((
-        row.get(0)?,
-        is_last,
-        Event { topic: row.get(2)?, key: row.get(3)?, value: row.get(4)?, position: row.get(5)? },
-    ))
 }

@@ -1,5 +1,7 @@
 use clap::Parser;
 
+use super::publisher::{Resume, resume_point};
+use super::sink::SinkState;
 use super::*;
 use crate::args::{Args, Command};
 

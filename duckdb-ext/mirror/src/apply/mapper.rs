@@ -142,7 +142,7 @@ impl Mapper {
     }
 
     pub fn set_stopped(&mut self, source: &str, table: Option<String>, reason: &str) {
-        tracing::warn!(table = source, "stopping a table; maniac_status has the reason");
+        tracing::error!(table = source, "stopping a table; maniac_status has the reason");
         self.edit().stopped.insert(source.to_ascii_lowercase(), StoppedTable { table, reason: reason.to_string() });
     }
 

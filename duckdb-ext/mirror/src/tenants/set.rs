@@ -284,7 +284,13 @@ impl TenantSet {
             Err(_) if matches!(&tenant.mirror, TenantMirror::Attached(old) if old.report().state != State::Detached) => {
             }
             Err(error) => {
-                tracing::warn!(kind = ?error.kind(), mirror = tenant.mirror_name, "cannot attach a tenant");
+                if !matches!(tenant.mirror, TenantMirror::Failed(..)) {
+                    tracing::error!(
+                        reason = error.without_values(),
+                        mirror = tenant.mirror_name,
+                        "cannot attach a tenant"
+                    );
+                }
                 (tenant.mirror, tenant.attempt) =
                     (TenantMirror::Failed(error.kind(), error.to_string()), inner.changes);
                 tenant.retry.take_due();

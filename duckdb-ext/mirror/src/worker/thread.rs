@@ -273,6 +273,16 @@ impl Worker {
         let (mirror, failures) = (&self.mirror.clone(), self.mirror.health().failures + 1);
         let reaction = self.scheduler.on_error(error, failures, mirror.has_request());
         tracing::warn!(kind = ?error.kind(), failures, ?reaction, "the mirror could not advance");
+        let has_stopped = match reaction {
+            Reaction::AwaitCommit(_) => !mirror.health().is_stuck,
+            Reaction::RetryAfter(_) => failures == crate::report::TOLERATED_FAILURES,
+            Reaction::GiveUp => true,
+            Reaction::RetryNow => false,
+        };
+        if has_stopped {
+            let is_retried = !matches!(reaction, Reaction::GiveUp);
+            tracing::error!(reason = error.without_values(), is_retried, "the mirror has stopped");
+        }
         match reaction {
             Reaction::AwaitCommit(seen) => {
                 // The worker cannot become idle before that commit.
@@ -536,7 +546,7 @@ impl Worker {
             }),
             Err(error) if error.is_final() => return Err(error.into()),
             Err(error) => {
-                tracing::warn!(kind = ?error.kind(), "scheduled maintenance failed");
+                tracing::error!(kind = ?error.kind(), "scheduled maintenance failed");
                 self.mirror.update(|report| {
                     report.record_error(&error);
                     report.maintenance_retry_ms = Some(now_ms() + next_in.as_millis() as i64);

@@ -373,7 +373,7 @@ impl MaterializedViews {
                     changed = true;
                 }
                 ViewState::Failed(reason) => {
-                    tracing::warn!(view = name, "stopping a materialized view; maniac_views() has the reason");
+                    tracing::error!(view = name, "stopping a materialized view; maniac_views() has the reason");
                     self.list[index].drop(writer)?;
                     self.list[index].state = ViewState::Stopped(reason);
                     if self.list[index].is_volatile() {

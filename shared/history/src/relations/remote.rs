@@ -1,8 +1,10 @@
 //! `maniac_remote`: the store's bucket and upload progress. It is empty if there is no bucket.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use maniac_store::{Store, Task, TaskLock};
+use maniac_base::Version;
+use maniac_store::{LogPosition, Store, StoreError, Task, TaskLock};
 
 use super::{Field, Relation, Rows, Type};
 use crate::HistoryError;
@@ -49,12 +51,14 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         };
         format!("a commit from {} s ago is not in the bucket. {advice}", ms / 1000)
     });
+    // A checkpoint may be pruned while it is read, which must not fail the status.
+    let pack_bytes = if versions == 0 { 0 } else { bulk_bytes(store, shipped.version, head).unwrap_or(0) };
     let row = vec![
         Field::Text(remote.url),
         Field::count(shipped.version.0),
         if shipped.time_ms == 0 { Field::Null } else { Field::Time(shipped.time_ms) },
         Field::count(versions),
-        Field::count(store.upload_state().bytes_behind(&shipped)?),
+        Field::count(store.upload_state().bytes_behind(&shipped)? + pack_bytes),
         Field::Integer(ms.max(0)),
         Field::count(shipped.requests),
         Field::count(shipped.bytes),
@@ -63,4 +67,31 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         if shipped.interval_ms == 0 { Field::Null } else { Field::count(shipped.interval_ms) },
     ];
     Ok(Box::new(std::iter::once(Ok(row))))
+}
+
+/// Returns the size of the packs that the bulk transactions after `uploaded` have added.
+fn bulk_bytes(store: &Store, uploaded: Version, head: Version) -> Result<u64, StoreError> {
+    // The checkpoint of a bulk transaction precedes its entry.
+    let before = |version: Version| LogPosition {
+        version: Version(version.0.saturating_sub(1)),
+        segment: head.next(),
+        offset: 0,
+    };
+    let (source, mut packs, mut after) = (store.replication_source(), BTreeSet::new(), before(uploaded).version);
+    while let Some(next) =
+        source.next_checkpoint(after, before(head))?.filter(|next| next.has_bulk_tree && next.version > after)
+    {
+        after = next.version;
+        packs.extend(next.packs);
+    }
+    if !packs.is_empty()
+        && let Some(base) = source.newest_checkpoint(before(uploaded))?
+    {
+        packs.retain(|pack| !base.packs.contains(pack));
+    }
+    Ok(packs
+        .into_iter()
+        .filter_map(|pack| store.disk().stat(&source.pack_path(pack)).ok())
+        .map(|stat| stat.length)
+        .sum())
 }

@@ -24,7 +24,7 @@ use crate::client::location::{self, FetchMode, RemoteLocation};
 use crate::client::runtime::sync_await;
 use crate::client::seek_table::SeekTable;
 use crate::client::transport::CONCURRENT_PARTS;
-use crate::error::{RemoteError, reason};
+use crate::error::{RemoteError, lacks_bucket, reason};
 use crate::files::host_disk;
 use crate::format::Encoding;
 
@@ -155,12 +155,12 @@ impl Bucket {
     }
 
     pub(crate) fn storage(&self) -> Arc<dyn ObjectStore> {
-        self.location.storage.clone()
+        self.location.storage()
     }
 
     fn failed(&self, action: &str, name: &str, error: &Error) -> RemoteError {
         let kind = match error {
-            Error::NotFound { .. } | Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => Kind::NotFound,
+            Error::NotFound { .. } if !lacks_bucket(error) => Kind::NotFound,
             _ => Kind::Unavailable,
         };
         let action = format!("{action} {name}").trim_end().to_owned();
@@ -225,6 +225,7 @@ impl Bucket {
         };
         match self.wait("reading from object storage", read, should_continue)? {
             Ok(found) => Ok(Some(found)),
+            Err(error) if lacks_bucket(&error) => Err(self.failed("reading", name, &error)),
             Err(Error::NotFound { .. }) if seen.0.is_some() => Err(RemoteError::Empty { url: self.url().to_owned() }),
             Err(Error::NotFound { .. } | Error::NotModified { .. }) => Ok(None),
             Err(error) => Err(self.failed("reading", name, &error)),

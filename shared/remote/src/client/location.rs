@@ -44,7 +44,7 @@ pub enum FetchMode {
 /// A storage client, a prefix and the options that apply to it.
 #[derive(Clone)]
 pub struct RemoteLocation {
-    pub storage: Arc<dyn ObjectStore>,
+    pub client: Arc<Client>,
     pub activity: Arc<Activity>,
     pub prefix: Path,
     /// The directory of a `file://` URL.
@@ -60,14 +60,41 @@ pub struct RemoteLocation {
     pub public_options: String,
 }
 
+/// A storage client, and the URL and options from which it can be built again.
+pub struct Client {
+    storage: Mutex<Arc<dyn ObjectStore>>,
+    url: String,
+    options: String,
+}
+
+impl RemoteLocation {
+    /// Returns the client. After the server has rejected a request, the credentials are read again
+    /// from their files or their program, because they may have been rotated.
+    pub fn storage(&self) -> Arc<dyn ObjectStore> {
+        let Client { storage, url, options } = &*self.client;
+        if self.activity.take_rejection() {
+            match parse_with(url, options, self.activity.clone()) {
+                Ok(renewed) if renewed.server == self.server => *storage.lock() = renewed.client.storage.lock().clone(),
+                Ok(_) => tracing::warn!("the profile now names another endpoint; keeping the old credentials"),
+                Err(error) => tracing::warn!(%error, "cannot read the credentials again"),
+            }
+        }
+        storage.lock().clone()
+    }
+}
+
 /// The buckets of `memory:` URLs, for tests.
 static MEMORY: LazyLock<Mutex<BTreeMap<String, Arc<InMemory>>>> = LazyLock::new(Mutex::default);
 
 /// Parses a URL and its options, which are a JSON object or empty.
 pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
+    parse_with(text, options, Arc::default())
+}
+
+fn parse_with(text: &str, json: &str, activity: Arc<Activity>) -> Result<RemoteLocation, RemoteError> {
     let bad = |reason: &str| RemoteError::BadUrl { url: without_secrets(text), reason: reason.to_owned() };
     let bad_options = |reason: String| RemoteError::BadOptions { url: without_secrets(text), reason };
-    let mut options = object(options).map_err(bad_options)?;
+    let mut options = object(json).map_err(bad_options)?;
     integrity_check(options.remove(INTEGRITY_CHECK)).map_err(bad_options)?;
     let public: Map<String, Value> = options
         .iter()
@@ -98,13 +125,16 @@ pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
     install_tls_provider();
     let (mut folder, mut server) = (None, String::new());
     let retry = RetryConfig { retry_timeout: TIMEOUT, ..RetryConfig::default() };
-    let activity = Arc::<Activity>::default();
     let connector = Connector(activity.clone());
     let built: object_store::Result<Arc<dyn ObjectStore>> = match scheme {
         ObjectStoreScheme::AmazonS3 => {
-            let with = |builder: AmazonS3Builder, key, value: &str| builder.with_config(key, value);
+            let with = |builder: AmazonS3Builder, key, value: &str| match key {
+                AmazonS3ConfigKey::Endpoint => builder.with_config(AmazonS3ConfigKey::S3Endpoint, value),
+                key => builder.with_config(key, value),
+            };
             let builder = AmazonS3Builder::from_env().with_url(text).with_retry(retry).with_http_connector(connector);
-            let builder = with_profile(configured(builder, &options, with).map_err(bad_options)?);
+            // Unlike in `object_store`, the option `endpoint` overrides AWS_ENDPOINT_URL_S3.
+            let builder = with_profile(with_one_endpoint(configured(builder, &options, with).map_err(bad_options)?));
             check_requests(&builder).map_err(bad_options)?;
             let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
             server.extend(endpoint.clone());
@@ -142,19 +172,10 @@ pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
         }
         _ => return Err(bad("a web server doesn't support conditional writes: use object storage")),
     };
-    let storage = built.map_err(|error| bad(&reason(&error)))?;
+    let storage = Mutex::new(built.map_err(|error| bad(&reason(&error)))?);
+    let client = Arc::new(Client { storage, url: text.to_owned(), options: json.to_owned() });
     let public_options = if public.is_empty() { String::new() } else { Value::Object(public).to_string() };
-    Ok(RemoteLocation {
-        storage,
-        activity,
-        prefix,
-        folder,
-        server,
-        interval,
-        lease_timeout,
-        fetch_mode,
-        public_options,
-    })
+    Ok(RemoteLocation { client, activity, prefix, folder, server, interval, lease_timeout, fetch_mode, public_options })
 }
 
 /// Returns the `file://` URL of an absolute path.
@@ -162,6 +183,11 @@ pub fn folder_url(path: &std::path::Path) -> String {
     // Parsing resolves `..`, which `object_store` rejects.
     let url = Url::from_file_path(path).ok().and_then(|url| Url::parse(url.as_str()).ok());
     url.map_or_else(|| path.display().to_string(), String::from)
+}
+
+/// Copies the endpoint for S3 to the general one, over which it takes precedence.
+fn with_one_endpoint(builder: AmazonS3Builder) -> AmazonS3Builder {
+    builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint).into_iter().fold(builder, AmazonS3Builder::with_endpoint)
 }
 
 /// Rejects settings that would make `object_store` panic when it signs a request.

@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
+use maniac_disk::os::read_user_file;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
     ReqwestConnector,
 };
-use object_store::{ClientConfigKey, ClientOptions};
+use object_store::{Certificate, ClientConfigKey, ClientOptions};
 use parking_lot::Mutex;
 
 /// The number of parts of an object that are uploaded at once, and share the link.
@@ -23,6 +24,8 @@ pub const CONCURRENT_PARTS: usize = 4;
 const MIN_BYTES_PER_SECOND: f64 = 100_000.0;
 /// A server may take minutes to assemble the parts of an object.
 const COMPLETE_MULTIPART_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The shortest time between two readings of the credentials.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 fn max_transfer_time(bytes: usize) -> Duration {
     Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND)
@@ -38,6 +41,8 @@ struct ActivityState {
     uploading_bytes: usize,
     last_start: Option<Instant>,
     last_progress: Option<Instant>,
+    is_rejected: bool,
+    last_renewal: Option<Instant>,
 }
 
 /// Ends an operation or a request when it is dropped.
@@ -62,6 +67,16 @@ impl Activity {
 
     pub fn has_received_within(&self, period: Duration) -> bool {
         self.0.lock().last_progress.is_some_and(|last| last.elapsed() < period)
+    }
+
+    /// Returns true if the credentials should be read again, because the server has rejected a request.
+    pub fn take_rejection(&self) -> bool {
+        let mut state = self.0.lock();
+        let is_due = state.is_rejected && state.last_renewal.is_none_or(|last| last.elapsed() > RENEWAL_INTERVAL);
+        if is_due {
+            (state.is_rejected, state.last_renewal) = (false, Some(Instant::now()));
+        }
+        is_due
     }
 
     fn start(&self, bytes: usize) -> InFlight<'_> {
@@ -94,8 +109,32 @@ impl HttpConnector for Connector {
         let timeout = timeout.map_or(Ok(Duration::MAX), |text| humantime::parse_duration(&text));
         let timeout =
             timeout.map_err(|error| object_store::Error::Generic { store: "timeout", source: error.into() })?;
-        let inner = ReqwestConnector::default().connect(&options.clone().with_timeout_disabled())?;
+        let options = ca_bundle()?
+            .into_iter()
+            .fold(options.clone().with_timeout_disabled(), ClientOptions::with_root_certificate);
+        // A system without certificates can still use an http:// endpoint.
+        let connect = |options: &ClientOptions| ReqwestConnector::default().connect(options);
+        let inner = connect(&options).or_else(|_| connect(&options.with_no_system_certificates(true)))?;
         Ok(HttpClient::new(Client { inner, timeout, activity: self.0.clone() }))
+    }
+}
+
+/// Returns the certificates in the file that `AWS_CA_BUNDLE` names.
+fn ca_bundle() -> object_store::Result<Vec<Certificate>> {
+    let Some(path) = std::env::var_os("AWS_CA_BUNDLE").filter(|path| !path.is_empty()) else { return Ok(Vec::new()) };
+    let pem = read_user_file(path.as_ref()).map_err(|error| object_store::Error::Generic {
+        store: "AWS_CA_BUNDLE",
+        source: format!("{} cannot be read: {error}", path.display()).into(),
+    })?;
+    Certificate::from_pem_bundle(pem.as_bytes())
+}
+
+/// Makes `object_store` repeat any request whose connection was closed. It would not repeat a
+/// conditional write, but each caller of `Bucket::swap` recognizes its own earlier write.
+fn retry_if_closed(error: HttpError) -> HttpError {
+    match error.kind() {
+        HttpErrorKind::Interrupted | HttpErrorKind::Unknown => HttpError::new(HttpErrorKind::Request, error),
+        _ => error,
     }
 }
 
@@ -115,7 +154,9 @@ impl HttpService for Client {
         let timeout = if completes_multipart { COMPLETE_MULTIPART_TIMEOUT } else { self.timeout };
         let _request = self.activity.start(bytes);
         let first_byte = timeout.saturating_add(max_transfer_time(bytes * CONCURRENT_PARTS));
-        let response = within(first_byte, self.inner.execute(request)).await??;
+        let response = within(first_byte, self.inner.execute(request)).await?.map_err(retry_if_closed)?;
+        // S3 answers an expired token with 400.
+        self.activity.0.lock().is_rejected |= [400, 401, 403].contains(&response.status().as_u16());
         // A server that keeps answering with errors makes no progress.
         let activity = response.status().is_success().then(|| self.activity.clone());
         activity.iter().for_each(|activity| activity.record_progress());

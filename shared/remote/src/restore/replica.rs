@@ -113,7 +113,12 @@ pub fn replica_failure(replica: &Store) -> Option<String> {
 fn record_failure(disk: &dyn Disk, store: &Path, error: Option<&RemoteError>) {
     let recorded = match error {
         None => files::remove(disk, &failure_path(store)),
-        Some(error) => files::write(disk, &failure_path(store), error.to_string().as_bytes()),
+        Some(error) => {
+            if disk.stat(&failure_path(store)).is_err() {
+                tracing::error!(%error, "a replica no longer follows its bucket; retrying");
+            }
+            files::write(disk, &failure_path(store), error.to_string().as_bytes())
+        }
     };
     if let Err(error) = recorded {
         tracing::warn!(%error, "cannot record the state of a replica");

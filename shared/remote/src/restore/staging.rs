@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use maniac_base::Version;
+use maniac_base::{Kind, Version};
 use maniac_disk::os::process_access;
 use maniac_disk::{Access, Disk, Open};
 use maniac_log::{LogError, segment_path, shorten, visit_headers};
@@ -40,7 +40,8 @@ pub const GENERATION: &str = "GENERATION";
 ///
 /// # Errors
 /// - `Empty` or `OutOfRange` if the bucket has no such version.
-/// - `Incomplete` or `Corrupt` if required objects are lost.
+/// - `NotEmpty` if it has other objects instead of a store.
+/// - `Incomplete`, `Unrestorable` or `Corrupt` if required objects are lost.
 /// - `Storage`, `Store` or `Interrupted` if the transfer fails. A retry reuses the downloaded data.
 pub fn restore(
     url: &str,
@@ -51,7 +52,14 @@ pub fn restore(
 ) -> Result<Version, RemoteError> {
     let bucket = Arc::new(Bucket::open(url, options)?);
     let fetch = bucket.fetch_mode();
-    let Some(VersionRef::Tag(name)) = at else { return restore_from(&bucket, target, at, fetch, false, progress) };
+    let Some(VersionRef::Tag(name)) = at else {
+        return restore_from(&bucket, target, at, fetch, false, progress).map_err(|error| match error {
+            RemoteError::Empty { .. } | RemoteError::OutOfRange { newest: Version(0), .. } => error,
+            // A caller may take this kind as the permission to start with an empty database.
+            error if at.is_none() && error.kind() == Kind::NotFound => RemoteError::Unrestorable(error.into()),
+            error => error,
+        });
+    };
     let version = version_of_tag(&bucket, target, name, progress)?;
     let made = restore_from(&bucket, target, Some(&VersionRef::Version(version)), fetch, false, progress);
     made.map_err(|error| match error {
@@ -227,6 +235,15 @@ fn read_or_salvage(
             Ok((state, (!has_all).then(|| corruption.unwrap_or_else(missing))))
         }
         Err(error @ RemoteError::Interrupted { .. }) => Err(error),
+        Err(error) if corruption.is_none() => Err(error),
+        Ok(None) if corruption.is_none() && !follows => {
+            let other = bucket.list(should_continue)?.into_iter().find(|object| !precedes_root(&object.name));
+            Err(match other {
+                Some(object) if object.name == ROOT_NAME => RemoteError::ConcurrentUpload { url },
+                Some(object) => RemoteError::NotEmpty { url, object: object.name },
+                None => RemoteError::Empty { url },
+            })
+        }
         // Report the original error, since the credentials may not allow listing.
         salvaged => {
             if let Err(error) = salvaged {
@@ -235,6 +252,12 @@ fn read_or_salvage(
             Err(corruption.unwrap_or(RemoteError::Empty { url }))
         }
     }
+}
+
+/// Returns true for the objects that may exist before a prefix gets its first root. A console creates
+/// a folder as an object with an empty name.
+fn precedes_root(name: &str) -> bool {
+    matches!(name.split('/').next(), Some("" | "lease" | "lock" | "probe"))
 }
 
 /// The choices for one attempt to assemble a store.

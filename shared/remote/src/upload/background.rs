@@ -36,6 +36,8 @@ const URGENT_BACKOFF: Duration = Duration::from_secs(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it waits for the upload of another process that sends nothing.
 const OTHER_PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// A bucket that is silent for this long is reported, although its request has not failed yet.
+const MAX_SILENCE: Duration = Duration::from_secs(10);
 /// The interval at which a long upload saves the number of bytes that it has sent.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The name of the operation in an `Interrupted` error.
@@ -201,7 +203,7 @@ fn start_thread(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces
     let run = move || upload.run();
     // Without the thread, commits are still uploaded when the store closes.
     if let Err(error) = bucket.disk().spawn("maniac-upload", Box::new(run)) {
-        tracing::warn!(%error, "cannot start the upload thread");
+        tracing::error!(%error, "cannot start the upload thread");
     }
 }
 
@@ -406,7 +408,7 @@ impl Watched for Upload {
         self.bucket.disk().sleep(threads::RESTART_DELAY);
         RUNNING.lock().retain(|upload| !Arc::ptr_eq(upload, &self));
         if let Err(error) = recorded.and(self.store.upgrade().as_ref().map_or(Ok(()), resume)) {
-            tracing::warn!(%error, "cannot recover from a panic of the upload");
+            tracing::error!(%error, "cannot recover from a panic of the upload");
         }
     }
 }
@@ -428,7 +430,7 @@ impl Upload {
                 // Another process has changed the store's bucket setting.
                 RUNNING.lock().retain(|upload| !Arc::ptr_eq(upload, &self));
                 if let Err(error) = resume(&store) {
-                    tracing::warn!(%error, "cannot start uploads with the new setting");
+                    tracing::error!(%error, "cannot start uploads with the new setting");
                 }
                 break;
             }
@@ -508,7 +510,9 @@ impl Upload {
 
     /// Replaces the pieces of one segment with its compressed file, unless another process is uploading.
     fn compact(&self, store: &Store, uploader: &mut Uploader) -> Result<(), RemoteError> {
-        let should_continue = || self.is_registered() && self.draining.load(Acquire) == 0;
+        // Only an upload reports a silent bucket.
+        let delays_upload = || store.head() > *self.confirmed.lock() && self.bucket.is_silent_for(MAX_SILENCE);
+        let should_continue = || self.is_registered() && self.draining.load(Acquire) == 0 && !delays_upload();
         if !should_continue() || !is_uploader(store) || !uploader.has_compaction_due(store) {
             return Ok(());
         }
@@ -581,7 +585,11 @@ impl Upload {
         let report = || {
             if reported_at.get().elapsed() >= REPORT_INTERVAL {
                 reported_at.set(Instant::now());
-                report_sent_bytes(store, before.bytes + self.bucket.totals().1 - bytes);
+                let silence = self
+                    .bucket
+                    .is_silent_for(MAX_SILENCE)
+                    .then(|| format!("{} does not answer: check the server and the network", self.bucket.url()));
+                report_progress(store, before.bytes + self.bucket.totals().1 - bytes, before.error.clone().or(silence));
             }
             should_continue()
         };
@@ -630,6 +638,9 @@ impl Upload {
             Ok(_) => Ok(store.upload_state().set_progress(&totals).map(|()| true)?),
             Err(error) => {
                 let (failures, refused) = (totals.failures + 1, error.kind() == Kind::Input);
+                if before.error.is_none() && error.kind() != Kind::Interrupted || refused {
+                    tracing::error!(store = %store.path().display(), %error, is_retried = !refused, "uploads have stopped");
+                }
                 let text = Some(error.to_string());
                 let orphans_ms = store.upload_state().progress()?.orphans_ms;
                 store.upload_state().set_progress(&UploadProgress {
@@ -645,12 +656,12 @@ impl Upload {
     }
 }
 
-/// Shows all processes that an upload advances. The caller holds the upload lock.
-fn report_sent_bytes(store: &Store, bytes: u64) {
+/// Shows all processes whether an upload advances. The caller holds the upload lock.
+fn report_progress(store: &Store, bytes: u64, error: Option<String>) {
     let state = store.upload_state();
     if let Ok(progress) = state.progress()
-        && progress.bytes != bytes
-        && let Err(error) = state.set_progress(&UploadProgress { bytes, ..progress })
+        && (progress.bytes != bytes || progress.error != error)
+        && let Err(error) = state.set_progress(&UploadProgress { bytes, error, ..progress })
     {
         tracing::debug!(%error, "cannot save the progress of the upload");
     }

@@ -1,0 +1,208 @@
+//! Reads the events of one branch, and sends them to a sink in batches.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use maniac_base::Kind;
+use serde_json::{Value, json};
+use sqlite_maniac::rusqlite::{self, Row};
+
+use super::destination::Destination;
+use super::progress::Progress;
+use super::sink::{Event, Sink, SinkState};
+use crate::args::{Publish, Selection};
+use crate::context::{Context, Session, utf8};
+use crate::failure::{Failure, Result};
+use crate::signals;
+
+/// A batch ends with the transaction that gives it this many events.
+const BATCH_EVENTS: usize = 1_000;
+/// A larger transaction is divided into batches of this many events or bytes.
+const MAX_BATCH_EVENTS: usize = 10_000;
+const MAX_BATCH_BYTES: usize = 8 << 20;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+pub struct Publisher<'a> {
+    args: &'a Publish,
+    session: Session,
+    /// The store's directory.
+    store: PathBuf,
+    name: String,
+    /// A JSON array.
+    tables: Option<String>,
+    /// The snapshot mode of the next query.
+    mode: &'a str,
+    /// The position of the sink's last event.
+    position: Option<String>,
+    /// The newest version whose events have been read.
+    version: i64,
+    progress: Progress,
+    /// True once another publisher has taken the sink from this one.
+    pub is_fenced: bool,
+}
+
+impl<'a> Publisher<'a> {
+    /// Opens the store. `position` is that which an earlier attempt with this `progress` has reached.
+    pub fn open(context: &Context, args: &'a Publish, progress: Progress, position: Option<String>) -> Result<Self> {
+        let session = context.open(&args.store, &Selection { branch: args.branch.clone(), at: None })?;
+        if args.store.is_file() && args.branch.as_ref().is_none_or(|branch| branch == "main") {
+            session.value("SELECT maniac_follow(?)", [utf8(&args.store)?])?;
+        }
+        let tables = (!args.tables.is_empty()).then(|| json!(args.tables).to_string());
+        // The first event is on the topic NAME.transaction. Reading it also checks the name.
+        let topic =
+            session.value("SELECT topic FROM maniac_events WHERE name = ? AND snapshot = 'no_data'", [&args.name])?;
+        let name = topic.as_str().and_then(|topic| topic.split('.').next()).unwrap_or_default().to_owned();
+        let store = session.value("SELECT path FROM maniac_store", [])?.as_str().unwrap_or_default().into();
+        let mode = &args.snapshot;
+        Ok(Publisher { args, session, store, name, tables, mode, position, version: 0, progress, is_fenced: false })
+    }
+
+    pub fn into_position(self) -> Option<String> {
+        self.position
+    }
+
+    /// Publishes until a signal or a lasting failure, or with `--once` up to the head.
+    pub fn run(&mut self, destination: &Destination) -> Result {
+        let mut sink = self.connect(destination)?;
+        if self.args.once {
+            return self.send_pending(&mut *sink);
+        }
+        self.progress.counters().is_connected = true;
+        self.progress.log("info", &format!("publishing {} to {destination}", self.name));
+        loop {
+            let mut failure = match self.send_pending(&mut *sink).and_then(|()| self.wait()) {
+                Ok(()) => continue,
+                Err(failure) => failure,
+            };
+            sink = loop {
+                if !failure.is(Kind::Unavailable) || !matches!(destination, Destination::Broker(_)) {
+                    return Err(failure);
+                }
+                self.progress.fail(&failure, "retrying");
+                signals::sleep(RETRY_DELAY)?;
+                match self.connect(destination) {
+                    Ok(sink) => break sink,
+                    Err(again) => failure = again,
+                }
+            };
+        }
+    }
+
+    /// Opens the sink, and takes the position from it.
+    fn connect(&mut self, destination: &Destination) -> Result<Box<dyn Sink>> {
+        let (sink, state) = destination.open(&self.name, &self.store)?;
+        let has_published = self.progress.counters().events > 0;
+        self.position = match resume_point(self.args, state, self.position.clone(), has_published) {
+            Resume::After(position) => position,
+            Resume::Snapshot => {
+                self.mode = "always";
+                None
+            }
+            Resume::Lost => {
+                let message = format!(
+                    "{destination} has deleted the last event of {}, which had the position. Give --after with the \
+                     position that the consumers have reached, or --snapshot when_needed for a new snapshot",
+                    self.name
+                );
+                return Err(Failure::new(Kind::NotFound, message));
+            }
+        };
+        Ok(sink)
+    }
+
+    /// Sends the events up to the head.
+    fn send_pending(&mut self, sink: &mut dyn Sink) -> Result {
+        const EVENTS: &str =
+            "SELECT version, op, topic, key, value, position FROM maniac_events(?, NULL, NULL, ?, ?, ?)";
+        let Publisher { session, name, tables, mode, position, version, progress, is_fenced, .. } = self;
+        let explain = |error| session.explain(error);
+        if *version == 0 {
+            *version = session.value("SELECT maniac_head()", [])?.as_i64().unwrap_or(0);
+        }
+        let mut statement = session.connection().prepare_cached(EVENTS).map_err(explain)?;
+        let mut rows = statement.query((&*position, &*name, &*tables, *mode)).map_err(explain)?;
+        let (mut batch, mut bytes, mut complete) = (Vec::new(), 0, 0);
+        loop {
+            let next = rows.next().and_then(|row| row.map(read).transpose());
+            let (is_due, outcome) = match next {
+                Ok(Some((of, is_last, event))) => {
+                    (*version, bytes) = (of.max(*version), bytes + event.value.as_ref().map_or(0, String::len));
+                    batch.push(event);
+                    complete = of - i64::from(!is_last);
+                    if batch.len() == 1 {
+                        progress.counters().version.get_or_insert(0.max(of - 1));
+                    }
+                    let limit = if is_last { BATCH_EVENTS } else { MAX_BATCH_EVENTS };
+                    (batch.len() >= limit || bytes >= MAX_BATCH_BYTES, None)
+                }
+                // The events before an error are valid.
+                end => (true, Some(end.map(drop).map_err(explain))),
+            };
+            if is_due && let Some(last) = batch.last() {
+                let (last, count) = (last.position.clone(), batch.len());
+                sink.send(std::mem::take(&mut batch)).inspect_err(|failure| *is_fenced = failure.is(Kind::Busy))?;
+                (*position, bytes) = (Some(last), 0);
+                progress.counters().events += count;
+                progress.counters().version = Some(complete);
+                if *mode == "always" {
+                    *mode = "when_needed";
+                }
+                progress.recover();
+            }
+            if let Some(outcome) = outcome {
+                return outcome.inspect(|()| progress.counters().version = Some(*version));
+            }
+        }
+    }
+
+    /// Waits for a commit. Meanwhile it reports the problems of a followed file.
+    fn wait(&mut self) -> Result {
+        loop {
+            signals::check()?;
+            let explain = |error| self.session.explain(error);
+            let statement = self.session.connection().prepare_cached("SELECT maniac_wait_commit(?, '1 second')");
+            let head: i64 =
+                statement.and_then(|mut it| it.query_row([self.version], |row| row.get(0))).map_err(explain)?;
+            if head > self.version {
+                self.version = head;
+                return Ok(());
+            }
+            if let Value::String(error) = self.session.value("SELECT max(last_error) FROM maniac_follower", [])? {
+                self.progress.fail(&Failure::new(Kind::Unavailable, error), "waiting");
+            } else {
+                self.progress.recover();
+            }
+        }
+    }
+}
+
+/// Where a publisher continues.
+#[derive(Debug, PartialEq)]
+pub enum Resume {
+    After(Option<String>),
+    Snapshot,
+    Lost,
+}
+
+/// `own` is the position that this publisher has reached.
+pub fn resume_point(args: &Publish, state: SinkState, own: Option<String>, has_published: bool) -> Resume {
+    match state {
+        SinkState::At(position) => Resume::After(Some(position)),
+        SinkState::Empty if !has_published => Resume::After(args.after.clone()),
+        SinkState::Expired if has_published => Resume::After(own),
+        SinkState::Expired if args.after.is_some() => Resume::After(args.after.clone()),
+        _ if matches!(args.snapshot.as_str(), "when_needed" | "always") => Resume::Snapshot,
+        _ => Resume::Lost,
+    }
+}
+
+/// Returns an event with its version, and whether it is the last one of that version.
+fn read(row: &Row<'_>) -> rusqlite::Result<(i64, bool, Event)> {
+    let is_last = matches!(row.get_ref(1)?.as_bytes(), Ok(b"end" | b"heartbeat"));
+    Ok((
+        row.get(0)?,
+        is_last,
+        Event { topic: row.get(2)?, key: row.get(3)?, value: row.get(4)?, position: row.get(5)? },
+    ))
+}

@@ -1,0 +1,155 @@
+//! A `[[publish]]` of `maniac serve`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::Kind;
+use maniac_monitor::{Observer, StoreReader};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::destination::Destination;
+use super::progress::{Counters, Progress};
+use super::publisher::Publisher;
+use crate::args::{Publish, SNAPSHOT_MODES};
+use crate::context::{Context, Session};
+use crate::failure::{Failure, Result};
+use crate::monitoring::location;
+use crate::signals;
+use crate::supervisor::Supervised;
+
+/// The settings, which `docs/events.md` describes.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PublishConfig {
+    #[serde(alias = "file")]
+    pub store: PathBuf,
+    pub keyfile: Option<PathBuf>,
+    url: String,
+    branch: Option<String>,
+    name: Option<String>,
+    #[serde(default)]
+    tables: Vec<String>,
+    after: Option<String>,
+    snapshot: Option<String>,
+    /// Identifies the publisher in logs and metrics. It has no credentials.
+    #[serde(skip)]
+    pub label: String,
+}
+
+impl PublishConfig {
+    /// Makes relative paths start at `directory`, and checks the settings.
+    pub fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
+        if self.snapshot.as_deref().is_some_and(|mode| !SNAPSHOT_MODES.contains(&mode)) {
+            return Err(format!("needs one of these as its `snapshot`: {}", SNAPSHOT_MODES.join(", ")));
+        } else if self.keyfile.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+            return Err("has an empty `keyfile`".into());
+        }
+        for relative in self.keyfile.iter_mut().chain([&mut self.store]) {
+            *relative = directory.join(&*relative);
+        }
+        let destination = match Destination::parse(&self.url) {
+            Err(failure) => return Err(format!("has an invalid `url`: {}", failure.message)),
+            Ok(Destination::Stdout) => return Err("cannot resume on standard output: give a file or a broker".into()),
+            Ok(Destination::File(path)) => {
+                self.url = location(&directory.join(path));
+                self.url.clone()
+            }
+            Ok(broker) => broker.to_string(),
+        };
+        self.label = format!("{} to {destination}", self.name.clone().unwrap_or_else(|| location(&self.store)));
+        Ok(())
+    }
+}
+
+/// A publisher under the supervisor. It works in the thread that starts it.
+#[derive(Clone)]
+pub struct PublishService {
+    config: PublishConfig,
+    context: Context,
+    progress: Progress,
+    /// The position that the last attempt has reached.
+    position: Option<String>,
+}
+
+impl PublishService {
+    pub fn new(context: &Context, config: PublishConfig) -> PublishService {
+        let context = Context { keyfile: config.keyfile.clone().or(context.keyfile.clone()), ..*context };
+        PublishService {
+            progress: Progress::new(&context, Some(config.label.clone())),
+            config,
+            context,
+            position: None,
+        }
+    }
+
+    /// Returns the age of the first version after `version`, or 0 if there is none.
+    fn lag_ms(&self, version: i64) -> Result<Value> {
+        const LAG: &str = "SELECT ifnull((SELECT max(0, round((julianday() - julianday(time)) * 86400000)) \
+                           FROM maniac_log WHERE version > ? LIMIT 1), 0)";
+        let branch = self.context.locate(&self.config.store)?.read(self.config.branch.as_deref(), None)?;
+        Session::uninterruptible(branch).value(LAG, [version])
+    }
+}
+
+impl Supervised for PublishService {
+    fn name(&self) -> String {
+        format!("publisher {}", self.config.label)
+    }
+
+    fn settings(&self) -> String {
+        format!("{:?}", self.config)
+    }
+
+    fn observer(&self) -> Arc<dyn Observer> {
+        Arc::new(self.clone())
+    }
+
+    fn start(&mut self) -> Result {
+        let PublishConfig { store, url, branch, name, tables, after, snapshot, .. } = self.config.clone();
+        let snapshot = match snapshot.as_deref() {
+            // A retry is not a new start.
+            Some("always") if self.progress.counters().events > 0 => "when_needed",
+            mode => mode.unwrap_or("initial"),
+        };
+        let args = Publish { store, url, branch, name, tables, after, snapshot: snapshot.into(), once: false };
+        let mut publisher = Publisher::open(&self.context, &args, self.progress.clone(), self.position.clone())?;
+        let outcome = publisher.run(&Destination::parse(&args.url)?);
+        let is_fenced = publisher.is_fenced;
+        self.position = publisher.into_position();
+        match outcome {
+            // Two publishers that retried would take the sink from each other forever.
+            Err(failure) if is_fenced => {
+                self.progress.fail(&failure, "restart the service to publish from here again");
+                signals::sleep(Duration::MAX)
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn report(&mut self, failure: Failure) -> Result {
+        self.progress.fail(&failure, "retrying");
+        Ok(())
+    }
+}
+
+impl Observer for PublishService {
+    fn stores(&self) -> Vec<Box<dyn StoreReader>> {
+        Vec::new()
+    }
+
+    fn publishers(&self) -> Vec<Value> {
+        let Counters { version, events, errors, is_connected, problem } = self.progress.counters().clone();
+        let problem = problem.or((!is_connected).then(|| Failure::new(Kind::Busy, "the publisher is starting")));
+        vec![json!({
+            "publisher": self.config.label,
+            "version": version,
+            "lag_ms": version.and_then(|version| self.lag_ms(version).ok()),
+            "events": events,
+            "errors": errors,
+            "error_kind": problem.as_ref().map(|problem| problem.kind.name()),
+            "last_error": problem.map(|problem| problem.message),
+        })]
+    }
+}

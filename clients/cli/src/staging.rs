@@ -1,0 +1,98 @@
+//! The directory in which a restore prepares a file or a store, and from which the next one resumes.
+
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
+use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use maniac_base::Kind;
+use maniac_disk::os::process_access;
+
+use crate::failure::{Failure, Result, at_path};
+
+/// A complete download of the newest version.
+pub const STORE: &str = "store";
+/// The target of `maniac_restore`.
+pub const DOWNLOAD: &str = "download";
+/// The directory in which `maniac_restore` keeps an unfinished download.
+const UNFINISHED: &str = ".download.restore";
+/// Its presence also shows that the directory is a restore's.
+const LOCK: &str = "restore.lock";
+/// The mode of an export depends on its directories, and this one must not count.
+const MODE: u32 = 0o711;
+
+/// Holds `.NAME.restoring` beside a target. Dropping it keeps only what a retry can use.
+pub struct Staging {
+    directory: PathBuf,
+    _lock: File,
+}
+
+fn directory_for(target: &Path) -> PathBuf {
+    target.with_file_name(format!(".{}.restoring", target.file_name().unwrap_or_default().display()))
+}
+
+impl Staging {
+    pub fn open(target: &Path) -> Result<Staging> {
+        let directory = directory_for(target);
+        match DirBuilder::new().mode(MODE).create(&directory) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let message = format!("the directory of {} does not exist: create or mount it", target.display());
+                return Err(Failure::new(Kind::Input, message));
+            }
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(at_path(&directory)(error)),
+            _ => {}
+        }
+        let (found, path) = (directory.symlink_metadata().map_err(at_path(&directory))?, directory.join(LOCK));
+        let is_empty = || directory.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+        if !found.is_dir() || found.uid() != process_access().user || !path.exists() && !is_empty() {
+            let message = format!("{} is not from a restore by this user: move it away", directory.display());
+            return Err(Failure::new(Kind::Exists, message));
+        }
+        fs::set_permissions(&directory, Permissions::from_mode(MODE)).map_err(at_path(&directory))?;
+        let lock = File::create(&path).map_err(at_path(&path))?;
+        match lock.try_lock() {
+            // The previous holder removes the file before it releases the lock.
+            Ok(()) if lock.metadata()?.nlink() > 0 => {}
+            Err(TryLockError::Error(error)) => return Err(at_path(&path)(error)),
+            _ => {
+                let message = format!("another process is restoring {}: wait for it", target.display());
+                return Err(Failure::new(Kind::Busy, message));
+            }
+        }
+        let staging = Staging { directory, _lock: lock };
+        staging.retain(&[STORE, UNFINISHED])?;
+        Ok(staging)
+    }
+
+    /// Removes what a restore has left beside a target that now exists. A failure only wastes space.
+    pub fn discard(target: &Path) {
+        if directory_for(target).exists() {
+            let _ = Staging::open(target).and_then(|staging| staging.retain(&[]));
+        }
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
+    }
+
+    /// Removes all entries but the named ones and the lock.
+    fn retain(&self, names: &[&str]) -> Result {
+        for entry in self.directory.read_dir().map_err(at_path(&self.directory))? {
+            let path = entry?.path();
+            if !names.iter().chain(&[LOCK]).any(|name| path.ends_with(name)) {
+                if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }
+                    .map_err(at_path(&path))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        // After a failure, the next restore removes the rest.
+        if self.retain(&[STORE, UNFINISHED]).is_ok() && !self.path(STORE).exists() && !self.path(UNFINISHED).exists() {
+            let _ = fs::remove_file(self.path(LOCK)).and_then(|()| fs::remove_dir(&self.directory));
+        }
+    }
+}
