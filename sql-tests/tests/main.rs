@@ -88,6 +88,7 @@ mod runner_detects;
 mod schema_merges;
 mod schema_steps;
 mod served_mirrors;
+mod services;
 mod shared_files;
 mod stored_history;
 mod tenants;

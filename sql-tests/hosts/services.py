@@ -1,0 +1,363 @@
+"""Services at their start, reload and stop, restores beside a store, and the errors of buckets."""
+
+import contextlib
+import hashlib
+import http.server
+import json
+import os
+import pathlib
+import shutil
+import signal
+import socket
+import ssl
+import struct
+import subprocess
+import threading
+
+from following import MANIAC, STORE, catch_up, connect, create, maniac, maniac_json, run_case, store, value
+from monitored import request, scrape
+from polling import eventually
+
+BUCKET = f"file://{os.getcwd()}/link/bucket"
+S3 = "s3://bucket/app"
+LOG = pathlib.Path("log")
+
+
+def set_reachable(is_reachable):
+    os.makedirs("real", exist_ok=True)
+    os.symlink("real" if is_reachable else "/dev/null", "new-link")
+    os.replace("new-link", "link")
+
+
+@contextlib.contextmanager
+def running(*arguments, code=0, prefix=()):
+    with LOG.open("w") as log, subprocess.Popen([*prefix, MANIAC, *arguments], stderr=log) as process:
+        try:
+            yield process
+            process.terminate()
+            assert process.wait() == code, (process.returncode, LOG.read_text())
+        finally:
+            process.kill()
+
+
+def logged(text, count=1):
+    eventually(lambda: LOG.read_text().count(text) >= count)
+
+
+def configure(text):
+    pathlib.Path("maniac.toml").write_text(f"[dashboard]\nport = 0\n{text}")
+    return "maniac.toml"
+
+
+def dashboard_url():
+    logged("listening at")
+    return LOG.read_text().split("listening at ")[1].split()[0]
+
+
+def await_health(text):
+    eventually(lambda: text in request(f"{dashboard_url()}/healthz").text)
+
+
+def insert(number, name="app.db"):
+    with contextlib.closing(connect(name) if os.path.exists(name) else create(name=name)) as db:
+        db.execute("INSERT INTO t VALUES (?, 0)", [number])
+
+
+def ids(name):
+    with contextlib.closing(connect(name)) as db:
+        return [number for number, in db.execute("SELECT id FROM t")]
+
+
+def remove(pattern):
+    subprocess.run(f"rm -rf {pattern}", shell=True, check=True)
+
+
+def uploaded(url=BUCKET):
+    remove("check.db*")
+    maniac("restore", url, "check.db")
+    return ids("check.db")
+
+
+def a_late_file_and_a_late_bucket():
+    set_reachable(True)
+    with running("follow", "last.db", "--remote", BUCKET + "2", "--enable-wal"):
+        logged("No such file")
+        insert(1, "last.db")
+    assert uploaded(BUCKET + "2") == [1]
+
+    set_reachable(False)
+    insert(1)
+    maniac("follow", "app.db", "--remote", BUCKET, "--once", code=1)
+    with running("follow", "app.db", "--remote", BUCKET, code=1):
+        logged("retrying")
+    with running("follow", "app.db", "--remote", BUCKET):
+        logged("retrying")
+        insert(2)
+        eventually(lambda: ids(f"{STORE}?vfs=maniac") == [1, 2])
+        assert maniac_json("status", "app.db", code=3)["follower"]["state"] == "following"
+        set_reachable(True)
+        logged("following app.db")
+        maniac("status", "app.db")
+    assert uploaded() == [1, 2]
+
+
+def a_failed_last_upload():
+    set_reachable(True)
+    insert(1)
+    with running("follow", "app.db", "--remote", BUCKET, code=1):
+        logged("following")
+        with contextlib.closing(store()) as db:
+            value(db, "SELECT maniac_wait_remote()")
+            set_reachable(False)
+            with contextlib.closing(connect()) as app:
+                app.execute("INSERT INTO t VALUES (2, randomblob(20000000))")
+            catch_up()
+            assert 20e6 < value(db, "SELECT lag_bytes FROM maniac_remote") < 25e6
+    set_reachable(True)
+    remove("app.db app.db-*")
+    maniac("restore", BUCKET, "app.db")
+    assert ids("app.db") == [1, 2], "the store is newer than the bucket"
+
+
+def patterns():
+    set_reachable(True)
+    config = configure(f'[[database]]\nfile = "runs/**/*"\nremote = "{BUCKET}"')
+    with running("serve", config, prefix=["sh", "-c", 'ulimit -Sn 24 && exec "$@"', "-"]):
+        await_health("cannot list")
+        os.makedirs("runs/deep")
+        for number, name in enumerate(["a.db", "deep/b c.db", "gone.db", ".hidden.db"]):
+            insert(number, f"runs/{name}")
+        logged("following", 3)
+        remove("runs/gone.db runs/gone.db-*")
+        eventually(lambda: scrape(dashboard_url())["store_up"] == [1, 1])
+        await_health("ok\n")
+        insert(3, "runs/last.db")
+    assert sorted(os.listdir("real/bucket")) == ["a.db", "deep", "gone.db", "last.db"]
+    assert [uploaded(f"{BUCKET}/{name}") for name in ("a.db", "deep/b%20c.db", "gone.db", "last.db")] == [[0], [1], [2], [3]]
+
+
+def reloads():
+    set_reachable(True)
+    kept, changed, removed, added = (f'[[database]]\nfile = "{name}.db"\n' for name in "abcd")
+    for name in "abcd":
+        insert(1, f"{name}.db")
+    remote = f'remote = "{BUCKET}"\n'
+    with running("serve", configure(kept + changed + removed)) as process:
+        logged("following", 3)
+        mistakes = ["[[", 'retention = "long"', 'keyfile = "absent"', remote + "remote_options = { typo = 1 }"]
+        for count, mistake in enumerate(mistakes, 1):
+            configure(kept + mistake)
+            process.send_signal(signal.SIGHUP)
+            logged("stays in effect", count)
+        assert scrape(dashboard_url())["follower_up"] == [1, 1, 1]
+        configure(kept + changed + remote + added)
+        process.send_signal(signal.SIGHUP)
+        logged("following", 5)
+        eventually(lambda: subprocess.run([MANIAC, "status", "c.db"], capture_output=True).returncode == 3)
+        await_health("ok\n")
+    assert [LOG.read_text().count(f"following {name}.db") for name in "abcd"] == [1, 2, 1, 1]
+    assert uploaded() == [1]
+
+
+def publishers():
+    pathlib.Path("key").write_bytes(os.urandom(32))
+    config = configure('[[database]]\nfile = "app.db"\nkeyfile = "key"\n[[publish]]\nfile = "app.db"\nurl = "out/events"')
+    insert(1)
+    events = pathlib.Path("out/events")
+    for number in 2, 3:
+        with running("serve", config):
+            if number == 2:
+                logged("events: No such file")
+                await_health("publisher ")
+                assert scrape(dashboard_url())["publisher_up"] == [0]
+                os.mkdir("out")
+            await_health("ok\n")
+            insert(number)
+            version = maniac_json("log", "app.db", "--keyfile", "key")[0]["version"]
+            eventually(lambda: scrape(dashboard_url())["publisher_version"] == [version])
+            values = scrape(dashboard_url())
+            assert values["publisher_lag_seconds"] == [0] and values["publisher_events_total"] > [0], values
+            assert json.loads(request(f"{dashboard_url()}/api/overview").text)["publishers"][0]["version"] == version
+    lines = map(json.loads, events.read_text().splitlines())
+    assert [line["key"]["id"] for line in lines if line["topic"].endswith(".t")] == [1, 2, 3]
+
+
+def only_an_empty_prefix_is_not_found():
+    set_reachable(True)
+    maniac("restore", BUCKET, "new.db", code=4)
+    pathlib.Path("empty").touch()
+    for key, reason in ("absent", "cannot be read"), ("empty", "is empty"):
+        assert reason in maniac("restore", BUCKET, "new.db", "--keyfile", key, code=1)
+    assert "create or mount" in maniac("restore", BUCKET, "absent/new.db", code=1)
+    os.makedirs("real/bucket/ltx")
+    pathlib.Path("real/bucket/ltx/0").touch()
+    assert "other objects" in maniac("restore", BUCKET, "new.db", code=1)
+    assert not list(pathlib.Path().glob("*new.db*"))
+    insert(1)
+    assert "empty `keyfile`" in maniac("serve", configure('[[database]]\nfile = "app.db"\nkeyfile = ""'), code=1)
+    for name in "MANIAC_KEYFILE", "MANIAC_KEY":
+        os.environ[name] = ""
+        assert f"{name} is empty" in maniac("follow", "app.db", "--once", code=1)
+
+
+def a_store_beside_the_target():
+    def upload(number, name):
+        insert(number, name)
+        maniac("follow", name, "--remote", BUCKET, "--once")
+
+    set_reachable(True)
+    upload(1, "app.db")
+    for name in "behind.db", "diverged.db":
+        maniac("restore", BUCKET, name)
+    upload(2, "app.db")
+    for name in "diverged.db", "unrelated.db":
+        insert(9, name)
+        maniac("follow", name, "--once")
+        remove(f"{name} {name}-*")
+        assert "move the store away" in maniac("restore", BUCKET, name, code=1)
+        maniac("restore", f"{name}.maniac", name)
+        assert 9 in ids(name)
+    for number, name in (3, "app.db"), (4, "behind.db"):
+        remove(f"{name} {name}-*")
+        maniac("restore", BUCKET, name)
+        upload(number, name)
+    assert uploaded() == [1, 2, 3, 4]
+    maniac("restore", BUCKET, "past.db", "--at", 1)
+    upload(5, "past.db")
+    assert uploaded() == [1, 5]
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def log_message(self, *_):
+        pass
+
+    def etag(self):
+        return f'"{hashlib.sha256(self.server.objects.get(self.path, b"")).hexdigest()}"'
+
+    def answer(self, status, body=b"", headers=()):
+        self.send_response(status)
+        for header in ("Content-Length", len(body)), ("ETag", self.etag()), ("Last-Modified", self.date_time_string()), *headers:
+            self.send_header(*header)
+        self.end_headers()
+        self.wfile.write(b"" if self.command == "HEAD" else body)
+
+    def serve(self):
+        server, body = self.server, self.rfile.read(int(self.headers["Content-Length"] or 0))
+        server.thawed.wait()
+        server.paths.append(self.path)
+        if f"={server.key}/" not in self.headers["Authorization"]:
+            self.answer(403, b"<Error><Code>InvalidAccessKeyId</Code></Error>")
+        elif not self.path.startswith("/bucket"):
+            self.answer(404, b"<Error><Code>NoSuchBucket</Code></Error>")
+        elif self.command == "PUT":
+            self.put(body)
+        elif "list-type" in self.path:
+            self.answer(200, b"<ListBucketResult></ListBucketResult>")
+        elif (body := server.objects.get(self.path)) is None:
+            self.answer(404)
+        elif wanted := self.headers["Range"]:
+            first, last = wanted.removeprefix("bytes=").split("-")
+            part = range(len(body))[slice(int(first), int(last or len(body)) + 1) if first else slice(-int(last), None)]
+            self.answer(206, body[part.start : part.stop], [("Content-Range", f"bytes {part[0]}-{part[-1]}/{len(body)}")])
+        else:
+            self.answer(200, body)
+
+    def put(self, body):
+        if self.headers["If-None-Match"] and self.server.resets:
+            self.server.resets -= 1
+            self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            os.close(self.connection.detach())
+            self.close_connection = True
+        elif self.headers["If-None-Match"] and self.path in self.server.objects or self.headers["If-Match"] not in (None, self.etag()):
+            self.answer(412)
+        else:
+            self.server.objects[self.path] = body
+            self.answer(200)
+
+    do_GET = do_HEAD = do_PUT = do_POST = serve
+
+
+class Server(http.server.ThreadingHTTPServer):
+    """An S3 server for one access key, which can freeze and reset connections. It lists and deletes nothing."""
+
+    def __init__(self, tls=None):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.objects, self.paths, self.resets, self.thawed = {}, [], 0, threading.Event()
+        self.thawed.set()
+        self.rotate("first")
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        for name in [name for name in os.environ if name.startswith("AWS_")]:
+            del os.environ[name]
+        endpoint = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
+        os.environ.update(AWS_ENDPOINT_URL_S3=endpoint, AWS_SHARED_CREDENTIALS_FILE="credentials", AWS_CONFIG_FILE="/dev/null")
+        # As in an image without certificates.
+        os.environ.update(SSL_CERT_FILE="/dev/null", SSL_CERT_DIR="absent")
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def rotate(self, key):
+        pathlib.Path("credentials").write_text(f"[default]\naws_access_key_id = {key}\naws_secret_access_key = made-up")
+        self.key = key
+
+
+def causes_and_remedies():
+    server = Server()
+    maniac("restore", S3, "new.db", code=4)
+    assert "Create the bucket" in maniac("restore", "s3://absent/app", "new.db", code=1)
+    insert(1)
+    server.resets = 2
+    maniac("follow", "app.db", "--remote", S3, "--once")
+    server.key = "other"
+    assert "Correct the credentials" in maniac("restore", S3, "new.db", code=1)
+
+    certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem -out cert.pem -subj /CN=s3"
+    extensions = " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+    subprocess.run((certificate + extensions).split(), check=True, capture_output=True)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain("cert.pem", "key.pem")
+    Server(tls)
+    assert "AWS_CA_BUNDLE" in maniac("restore", S3, "new.db", code=1)
+    os.environ["AWS_CA_BUNDLE"] = "cert.pem"
+    maniac("restore", S3, "new.db", code=4)
+
+
+def a_frozen_server_and_rotated_credentials():
+    server = Server()
+    insert(1)
+    with running("serve", configure(f'[[database]]\nfile = "app.db"\nremote = "{S3}"\nremote_options = {{ timeout = "1h" }}')):
+        await_health("ok\n")
+        server.thawed.clear()
+        insert(2)
+        await_health("does not answer")
+        server.rotate("second")
+        server.thawed.set()
+        await_health("ok\n")
+    assert uploaded(S3) == [1, 2]
+
+
+def a_killed_restore_resumes():
+    """The process is killed at each of its renames."""
+    server = Server()
+    with contextlib.closing(create()) as db:
+        db.execute("INSERT INTO t VALUES (1, randomblob(500000))")
+    maniac("follow", "app.db", "--remote", S3, "--once")
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", "renames.so", pathlib.Path(__file__).with_name("renames.c")], check=True)
+    command, number, code = ["restore", S3, "volume/app.db", "--if-missing"], 0, None
+    while code != 0:
+        os.mkdir("volume")
+        number += 1
+        environment = os.environ | {"LD_PRELOAD": "./renames.so", "KILL_AT_RENAME": str(number)}
+        code = subprocess.run([MANIAC, *command], env=environment).returncode
+        assert code <= 0
+        server.paths.clear()
+        maniac(*command)
+        assert not [path for path in server.paths if "/log/" in path], (number, server.paths)
+        assert sorted(os.listdir("volume")) == ["app.db", STORE] and ids("volume/app.db") == [1], number
+        assert maniac_json("follow", "volume/app.db", "--once") == {"version": 1}
+        shutil.rmtree("volume")
+    assert number > 3
+
+
+run_case(globals())
