@@ -161,16 +161,16 @@ def reloads():
 
 def publishers():
     pathlib.Path("key").write_bytes(os.urandom(32))
-    config = configure('[[database]]\nfile = "app.db"\nkeyfile = "key"\n[[publish]]\nfile = "app.db"\nurl = "out/events"')
+    config = configure('[[database]]\nfile = "app.db"\nkeyfile = "key"\n[[publish]]\nfile = "app.db"\nurl = "sink/events"')
     insert(1)
-    events = pathlib.Path("out/events")
+    events = pathlib.Path("sink/events")
     for number in 2, 3:
         with running("serve", config):
             if number == 2:
                 logged("events: No such file")
                 await_health("publisher ")
                 assert scrape(dashboard_url())["publisher_up"] == [0]
-                os.mkdir("out")
+                os.mkdir("sink")
             await_health("ok\n")
             insert(number)
             version = maniac_json("log", "app.db", "--keyfile", "key")[0]["version"]
@@ -357,7 +357,7 @@ def a_killed_restore_resumes():
         assert sorted(os.listdir("volume")) == ["app.db", STORE] and ids("volume/app.db") == [1], number
         assert maniac_json("follow", "volume/app.db", "--once") == {"version": 1}
         shutil.rmtree("volume")
-    assert number > 3
+    assert number > 2
 
 
 run_case(globals())

@@ -74,9 +74,11 @@ impl Config {
             let is_source = |path: &PathBuf| location(path) == location(&publish.store);
             if let Some(source) = self.database.iter().find(|its| its.file.iter().chain(&its.store).any(is_source)) {
                 publish.keyfile = publish.keyfile.take().or(source.keyfile.clone());
-                if let Some(store) = &source.store {
-                    publish.store.clone_from(store);
+                if source.pattern.is_some() {
+                    return Err(format!("[[publish]] number {number} names a pattern: give one file"));
                 }
+                publish.store = source.directory().map_err(|failure| failure.message)?;
+                publish.is_followed_here = source.file.is_some();
             }
         }
         Ok(())
@@ -96,7 +98,9 @@ impl Config {
     /// Checks that the key files can be read.
     pub fn check_keys(&self) -> Result {
         let of_databases = self.database.iter().map(|service| &service.keyfile);
-        let mut paths = of_databases.chain(self.publish.iter().map(|publish| &publish.keyfile)).flatten();
+        let of_mirrors = self.mirror.iter().map(|mirror| &mirror.keyfile);
+        let mut paths =
+            of_databases.chain(of_mirrors).chain(self.publish.iter().map(|publish| &publish.keyfile)).flatten();
         paths.try_for_each(|path| read_key(path).map(drop))
     }
 }

@@ -13,7 +13,7 @@ use crate::args::{Restore, Selection};
 use crate::context::{Context, Session, is_url, utf8};
 use crate::failure::{Failure, Result, at_path};
 use crate::service_log::log;
-use crate::staging::{DOWNLOAD, STORE, Staging};
+use crate::staging::{STORE, Staging};
 use crate::transfer::{committed_version, options_text};
 
 pub fn run(context: &Context, args: &Restore) -> Result {
@@ -131,13 +131,10 @@ impl Source<'_> {
             match self.compare(&staged) {
                 Ok(comparison) if comparison == "equal" && !self.is_drill() => return Ok(staging),
                 Err(failure) if failure.is(Kind::Unavailable) || failure.is(Kind::Interrupted) => return Err(failure),
-                // A half-removed store must not keep its name.
-                _ => rename(&staged, &staging.path(DOWNLOAD))?,
+                _ => staging.remove_store()?,
             }
-            fs::remove_dir_all(staging.path(DOWNLOAD)).map_err(at_path(&staged)).map_err(not_empty)?;
         }
-        self.download(&staging.path(DOWNLOAD), None)?;
-        rename(&staging.path(DOWNLOAD), &staged)?;
+        self.download(&staged, None)?;
         Ok(staging)
     }
 
@@ -153,10 +150,11 @@ impl Source<'_> {
     /// follower will record the file.
     fn restore_version(&self, at: Option<&str>, new_store: Option<&Path>) -> Result<Value> {
         let file = StagedFile::begin(self.context, &self.args.target)?;
-        let download = file.staging.path(DOWNLOAD);
+        let download = file.staging.path(STORE);
+        file.staging.remove_store()?;
         self.download(&download, at)?;
-        let version = file.export(&download, None, &self.args.source)?;
-        fs::remove_dir_all(&download).map_err(at_path(&download))?;
+        let version = file.export(&download, None, &self.args.source);
+        let version = file.staging.remove_store().and(version)?;
         match new_store.map(|store| (store, self.stage_newest(store))) {
             Some((store, Ok(staging))) => file.publish_with(&staging, store)?,
             Some((_, Err(failure))) if failure.is(Kind::Interrupted) => return Err(failure),

@@ -10,12 +10,10 @@ use maniac_disk::os::process_access;
 
 use crate::failure::{Failure, Result, at_path};
 
-/// A complete download of the newest version.
-pub const STORE: &str = "store";
 /// The target of `maniac_restore`.
-pub const DOWNLOAD: &str = "download";
+pub const STORE: &str = "store";
 /// The directory in which `maniac_restore` keeps an unfinished download.
-const UNFINISHED: &str = ".download.restore";
+const UNFINISHED: &str = ".store.restore";
 /// Its presence also shows that the directory is a restore's.
 const LOCK: &str = "restore.lock";
 /// The mode of an export depends on its directories, and this one must not count.
@@ -73,6 +71,15 @@ impl Staging {
 
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
+    }
+
+    /// Removes a complete download. It is renamed first, so that a part never passes for the whole.
+    pub fn remove_store(&self) -> Result {
+        let (store, removed) = (self.path(STORE), self.path("removed"));
+        match fs::rename(&store, &removed).and_then(|()| fs::remove_dir_all(&removed)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(at_path(&store)(error)),
+            _ => Ok(()),
+        }
     }
 
     /// Removes all entries but the named ones and the lock.

@@ -19,6 +19,8 @@ use crate::monitoring::location;
 use crate::signals;
 use crate::supervisor::Supervised;
 
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The settings, which `docs/events.md` describes.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -36,6 +38,9 @@ pub struct PublishConfig {
     /// Identifies the publisher in logs and metrics. It has no credentials.
     #[serde(skip)]
     pub label: String,
+    /// True if a `[[database]]` follows a file into the store.
+    #[serde(skip)]
+    pub is_followed_here: bool,
 }
 
 impl PublishConfig {
@@ -84,6 +89,12 @@ impl PublishService {
         }
     }
 
+    fn has_commit(&self) -> Result<bool> {
+        Ok(Session::new(self.context.locate(&self.config.store)?.read(None, None)?)
+            .value("SELECT maniac_head()", [])?
+            != 0)
+    }
+
     /// Returns the age of the first version after `version`, or 0 if there is none.
     fn lag_ms(&self, version: i64) -> Result<Value> {
         const LAG: &str = "SELECT ifnull((SELECT max(0, round((julianday() - julianday(time)) * 86400000)) \
@@ -99,7 +110,9 @@ impl Supervised for PublishService {
     }
 
     fn settings(&self) -> String {
-        format!("{:?}", self.config)
+        // The path of a default store changes when its file appears, because links are resolved.
+        let store = self.config.store.canonicalize().unwrap_or_else(|_| location(&self.config.store).into());
+        format!("{:?}", PublishConfig { store, ..self.config.clone() })
     }
 
     fn observer(&self) -> Arc<dyn Observer> {
@@ -107,6 +120,10 @@ impl Supervised for PublishService {
     }
 
     fn start(&mut self) -> Result {
+        // The snapshot must follow the file's first copy. The database reports why that is late.
+        while self.config.is_followed_here && !self.has_commit().unwrap_or(false) {
+            signals::sleep(POLL_INTERVAL)?;
+        }
         let PublishConfig { store, url, branch, name, tables, after, snapshot, .. } = self.config.clone();
         let snapshot = match snapshot.as_deref() {
             // A retry is not a new start.
