@@ -69,6 +69,8 @@ def kafka(transaction_version):
 LONG = "MANIAC_STEPS=60"
 BUCKETS = "(buckets|bucket_replicas|bucket_writers|partial_stores)::"
 S3S_FS = f"cargo install --locked --quiet --debug --root '{TARGET}/s3s-fs' s3s-fs@0.14.1 --features binary"
+MINIO = ROOT / ".venv/hosts/minio"
+INSTALL_MINIO = f"test -x '{MINIO}/bin/minio' || micromamba create -q -y -p '{MINIO}' -c conda-forge minio-server=2025.01.20"
 TRINO_RULES = (
     """directory=$(mktemp -d) && trap 'rm -rf "$directory"' EXIT && cd "$directory" && """
     f"'{ROOT}/.venv/bin/python' '{ROOT}/sql-tests/hosts/iceberg_rules.py' '{ROOT}/dist/maniac' trino"
@@ -122,6 +124,7 @@ SUITES = {
     "trino": Suite(".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4),
     "trino_rules": Suite(TRINO_RULES, ["tools/setup.sh trino"], {}, 1),
     "buckets": sql(BUCKETS, CASES=3),
+    "deployments": sql("deployments::(random|abandoned)_", f"MANIAC_MINIO='{MINIO}/bin/minio'", [INSTALL_MINIO], 4, ROUNDS=1),
     "bucket_kills": sql("bucket_kills::", STRIDE=41),
     # A second S3 server, so that no quirk of the first is mistaken for the protocol.
     "other_s3": sql(

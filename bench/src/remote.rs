@@ -3,10 +3,12 @@
 //! read where it is.
 
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use maniac_sql_tests::bucket::write_profile;
+use maniac_sql_tests::faulty::Proxy;
 use maniac_sql_tests::{Kind, Session, Tools, lakes};
 use rusqlite::Connection;
 
@@ -62,7 +64,7 @@ pub fn run() -> Outcome<String> {
     Ok(format!(
         "## Copies in object storage\n\nMicroseconds of a commit of one row, FULL, at {} commits/s, for {} s in each of \
          {} rounds; medians. The server is {}, on the same cores.\n\n{}\nThe bucket was {} ms behind at the median, {} ms at \
-         the 99th percentile.\n\n{}",
+         the 99th percentile.\n\n{}\n\n{}",
         number(COMMITS_PER_SECOND as f64),
         seconds(),
         rounds(),
@@ -70,7 +72,37 @@ pub fn run() -> Outcome<String> {
         commits.finish(),
         number(percentile(&lags, 50.0)),
         number(percentile(&lags, 99.0)),
+        idle_requests(server, bucket)?,
         restore(server, bucket, &options)?
+    ))
+}
+
+/// Counts the requests of `maniac follow` and of Litestream while their files are idle.
+fn idle_requests(server: &str, bucket: &str) -> Outcome<String> {
+    let (directory, seconds) = (scratch()?, (600 / scale()).max(60));
+    let (ours, theirs) = (Proxy::before(server, 1)?, Proxy::before(server, 1)?);
+    for name in ["ours", "theirs"] {
+        Engine::Stock.open(directory.path(), name)?.execute_batch("CREATE TABLE t(x)")?;
+    }
+    let _litestream = Litestream::begin(directory.path(), "theirs.db", &theirs.address, bucket)?;
+    let url = format!("s3://{bucket}/idle-{}", std::process::id());
+    let mut follower = Command::new(Tools::find().dist.join("bin/maniac"))
+        .args(["follow", "ours.db", "--remote", &url, "--options", &options(&ours.address)])
+        .current_dir(directory.path())
+        .stderr(Stdio::null())
+        .spawn()?;
+    // The first period has the first upload, and Litestream's first compaction.
+    let [_, [ours, theirs]] = [45, seconds].map(|seconds| {
+        sleep(Duration::from_secs(seconds));
+        [&ours, &theirs].map(|proxy| proxy.requests().len() as u64 * 3600 / seconds)
+    });
+    if let Some(status) = follower.try_wait()? {
+        return Err(format!("maniac follow has ended: {status}").into());
+    }
+    follower.kill()?;
+    follower.wait()?;
+    Ok(format!(
+        "Over {seconds} s, an idle follower made {ours} requests an hour for its lease, and Litestream {theirs}."
     ))
 }
 

@@ -93,6 +93,23 @@ fn expired_objects_are_deleted_if_permitted() {
 }
 
 #[test]
+fn a_replaced_history_expires_with_the_retention() {
+    let bucket = Bucket::new("replaced");
+    let mut first = writer(&bucket, "SELECT maniac_retain('3 hours'); INSERT INTO t VALUES (randomblob(300000))");
+    let mut second = bucket.restore("second.maniac", "");
+    first.text(COMMIT);
+    second.text(&format!("SELECT maniac_remote('{}', NULL, 'replace')", bucket.url));
+    for (hours, histories) in [(2, "2"), (5, "1")] {
+        later(&mut second, hours);
+        second.text(COMMIT);
+        assert_eq!(
+            second.text(&format!("SELECT json_array_length(maniac_remote_histories('{}'))", bucket.url)),
+            histories
+        );
+    }
+}
+
+#[test]
 fn nothing_of_another_prefix_is_removed() {
     // One begins with the same letters, and one lies below it.
     let others = ["shop2", "shop/log", "shop/inner"].map(Bucket::new);

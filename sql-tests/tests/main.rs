@@ -33,6 +33,7 @@ mod cold_files;
 mod command_line;
 mod copies;
 mod copy_progress;
+mod deployments;
 mod events;
 mod failed_commits;
 mod file_controls;

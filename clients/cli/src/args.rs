@@ -1,5 +1,6 @@
 //! The command line. The doc comments are its help text.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
@@ -40,6 +41,9 @@ pub enum Command {
     /// Record each commit to a plain SQLite file as a version, until interrupted
     #[command(after_help = examples(&["follow app.db", "follow app.db --remote s3://backups/app --retention \"30 days\""]))]
     Follow(Follow),
+    /// Restore a file if necessary, and follow and upload it while an application runs
+    #[command(after_help = examples(&["run app.db --remote s3://backups/app -- ./server", "run maniac.toml --handover -- ./server"]))]
+    Run(Run),
     /// Follow files, upload stores and run cluster nodes as a TOML file says, until interrupted
     #[command(after_help = examples(&["serve /etc/maniac.toml", "serve maniac.toml --check"]))]
     Serve(Serve),
@@ -100,6 +104,9 @@ pub enum Command {
     /// Copy a store with its history to a new directory, or upload it to a bucket
     #[command(after_help = examples(&["backup shop.maniac /mnt/backup/shop.maniac", "backup app.db s3://backups/app"]))]
     Backup(Backup),
+    /// List the history in a bucket, and those that are set aside
+    #[command(after_help = examples(&["histories s3://backups/app"]))]
+    Histories(Histories),
     /// Restore a store or a plain SQLite file from a bucket or a backup
     #[command(after_help = examples(&["restore s3://backups/app app.db --if-missing", "restore s3://backups/shop shop.maniac --at 2026-05-01T12:00:00Z"]))]
     Restore(Restore),
@@ -159,6 +166,36 @@ pub struct Follow {
     /// Record the file's current state, and exit
     #[arg(long)]
     pub once: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Run {
+    /// The application's database, or the configuration file of `serve` if the name ends in .toml
+    pub file: PathBuf,
+    /// The bucket of the database
+    #[arg(long, value_name = "URL")]
+    pub remote: Option<String>,
+    /// The bucket's options, as for maniac_remote
+    #[arg(long, value_name = "JSON", requires = "remote", value_parser = json_object)]
+    pub options: Option<JsonObject>,
+    /// How much history to keep; the store remembers it [default: 7 days]
+    #[arg(long, value_name = "DURATION", requires = "remote")]
+    pub retention: Option<String>,
+    /// Ask the running instance to stop its application, instead of waiting for its end
+    #[arg(long)]
+    pub handover: bool,
+    /// The application and its arguments
+    #[arg(last = true, required = true)]
+    pub command: Vec<OsString>,
+}
+
+#[derive(clap::Args)]
+pub struct Histories {
+    /// The URL of a bucket
+    pub url: String,
+    /// The bucket's options, as for maniac_remote
+    #[arg(long, value_name = "JSON", value_parser = json_object)]
+    pub options: Option<JsonObject>,
 }
 
 #[derive(clap::Args)]
@@ -410,6 +447,9 @@ pub struct Backup {
     pub store: PathBuf,
     /// A new directory, or the URL of a bucket. The store keeps uploading to a bucket while it is open
     pub destination: String,
+    /// If the bucket has commits that the store lacks, set its history aside for the retention
+    #[arg(long)]
+    pub replace: bool,
     /// The bucket's options, as for maniac_remote
     #[arg(long, value_name = "JSON", value_parser = json_object)]
     pub options: Option<JsonObject>,

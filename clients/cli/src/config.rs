@@ -54,7 +54,7 @@ impl Config {
     }
 
     /// Makes relative paths start at `directory`, and checks the settings.
-    fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
+    pub fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
         let mut stores = HashSet::new();
         for (number, service) in (1..).zip(&mut self.database) {
             resolve_database(service, directory, &mut stores)

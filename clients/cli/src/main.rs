@@ -1,5 +1,6 @@
 //! The `maniac` command. Each subcommand calls the SQL functions of the SQLite extension.
 
+mod application;
 mod args;
 mod bucket_note;
 mod cluster;
@@ -15,8 +16,10 @@ mod migrate;
 mod mirror;
 mod monitoring;
 mod output;
+mod ownership;
 mod publish;
 mod restore;
+mod run;
 mod serve;
 mod service;
 mod service_log;
@@ -25,6 +28,7 @@ mod staging;
 mod stop;
 mod supervisor;
 mod sync;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -50,7 +54,7 @@ fn main() -> ExitCode {
     let context = Context { output: Output { json }, keyfile };
     load_without_default_log();
     match signals::install().and_then(|()| run(&context, command)) {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(code) => code,
         Err(failure) => failure.report(json),
     }
 }
@@ -71,13 +75,15 @@ fn load_without_default_log() {
     }
 }
 
-fn run(context: &Context, command: Command) -> Result {
-    match command {
+fn run(context: &Context, command: Command) -> Result<ExitCode> {
+    let outcome = match command {
+        Command::Run(args) => return run::run(context, &args).map(ExitCode::from),
         Command::Follow(args) => serve::follow(context, args),
         Command::Serve(args) => serve::serve(context, &args),
         Command::Import(args) => transfer::import(context, &args),
         Command::Export(args) => transfer::export(context, &args),
         Command::Backup(args) => transfer::backup(context, &args),
+        Command::Histories(args) => transfer::histories(context, &args),
         Command::Restore(args) => restore::run(context, &args),
         Command::Sql(args) => history::sql(context, args),
         Command::Query(args) => mirror::query(context, &args),
@@ -103,5 +109,6 @@ fn run(context: &Context, command: Command) -> Result {
             clap_complete::generate(shell, &mut Args::command(), "maniac", &mut script);
             Ok(std::io::stdout().write_all(&script)?)
         }
-    }
+    };
+    outcome.map(|()| ExitCode::SUCCESS)
 }

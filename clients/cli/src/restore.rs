@@ -96,6 +96,23 @@ pub fn restore_from_store(context: &Context, store: &Path, target: &Path) -> Res
     Ok(version)
 }
 
+/// Like `restore_from_store`, but also makes a store follow the file that has followed none.
+pub fn restore_and_follow(context: &Context, store: &Path, target: &Path) -> Result {
+    if follower_state(context, store)?.is_some() {
+        return restore_from_store(context, store, target).map(drop);
+    }
+    let file = StagedFile::begin(context, target)?;
+    file.export(store, None, utf8(store)?)?;
+    assign(context, store, &file.path)?;
+    file.publish()?;
+    assign(context, store, target)
+}
+
+/// Downloads the newest version beside the store `args.target`, and leaves that unchanged.
+pub fn stage_store(context: &Context, args: &Restore) -> Result<Staging> {
+    Source { context, args }.stage_newest(&args.target)
+}
+
 /// The bucket of a restore.
 struct Source<'a> {
     context: &'a Context,
@@ -231,11 +248,11 @@ fn discard_staging(file: &Path, store: &Path) {
     [file, store].into_iter().for_each(Staging::discard);
 }
 
-fn sync_parent(path: &Path) -> std::io::Result<()> {
+pub fn sync_parent(path: &Path) -> std::io::Result<()> {
     File::open(path.with_file_name("."))?.sync_all()
 }
 
-fn rename(from: &Path, to: &Path) -> Result {
+pub fn rename(from: &Path, to: &Path) -> Result {
     fs::rename(from, to).and_then(|()| sync_parent(to)).map_err(at_path(from)).map_err(not_empty)
 }
 

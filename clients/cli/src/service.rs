@@ -22,6 +22,7 @@ use crate::file_pattern::FilePattern;
 use crate::journal_mode::enable_wal;
 use crate::maintenance::{describe, problems};
 use crate::monitoring::{ServedStore, location};
+use crate::ownership::Ownership;
 use crate::service_log::{ProblemLog, log};
 use crate::supervisor::Supervised;
 use crate::transfer::options_text;
@@ -83,19 +84,35 @@ impl Service {
         }
     }
 
+    /// Returns `None` without a bucket, and for a node, whose cluster elects the writer.
+    pub fn ownership(&self, context: &Context) -> Result<Option<Ownership>> {
+        let Some(url) = self.remote.clone().filter(|_| self.cluster.is_none()) else { return Ok(None) };
+        // The path identifies the lease, so it must not change when the file or the store appears.
+        let store = Path::new(".").join(self.directory()?);
+        let resolved = store.with_file_name("").canonicalize().ok().zip(store.file_name());
+        let store = resolved.map_or(store.clone(), |(parent, name)| parent.join(name));
+        Ok(Some(Ownership::new(context, url, options_text(self.remote_options.as_ref()), store)))
+    }
+
     /// Records and uploads the file's current state, and returns its version.
     pub fn run_once(&self, context: &Context) -> Result<Value> {
         let directory = self.directory()?;
+        let mut ownership = self.ownership(context)?;
         let (is_new, session) = (!directory.exists(), self.open(context)?);
         let started = self.record(&session).and_then(|()| self.configure(&session));
-        if let Err(failure) = started.and_then(|()| self.connect(&session)) {
-            if is_new {
+        let connect = |ownership: &mut Ownership| {
+            ownership.wait_for_lease(&session)?;
+            ownership.connect_finally(&session)
+        };
+        let uploads = match started.and_then(|()| ownership.as_mut().map_or(Ok(true), connect)) {
+            Err(failure) if is_new => {
                 session.discard_if_empty(&directory);
+                return Err(failure);
             }
-            return Err(failure);
-        }
+            uploads => uploads?,
+        };
         let status = describe(&session, &directory)?;
-        if !status.remote.is_null() {
+        if uploads && !status.remote.is_null() {
             session.wait_for_upload()?;
         }
         if let Some(corruption) = status.follower["corruption"].as_str() {
@@ -158,7 +175,7 @@ impl Service {
         Ok(())
     }
 
-    /// Starts the uploads.
+    /// Starts the uploads without a lease.
     fn connect(&self, session: &Session) -> Result {
         let Some(url) = &self.remote else { return Ok(()) };
         session.value("SELECT maniac_remote(?, ?)", (url, options_text(self.remote_options.as_ref()))).map(drop)
@@ -185,6 +202,8 @@ pub struct DatabaseService {
     is_new: bool,
     /// It stays open after a failed start, so that a file is followed while its bucket is unusable.
     session: Option<Session>,
+    /// It is dropped after `session`, so that the lease outlasts the last upload.
+    ownership: Option<Ownership>,
 }
 
 impl DatabaseService {
@@ -197,6 +216,7 @@ impl DatabaseService {
             stage: Stage::Opening,
             is_new: !directory.exists(),
             session: None,
+            ownership: None,
             service,
             context,
         })
@@ -212,26 +232,37 @@ impl DatabaseService {
         }
     }
 
-    /// Connects to the bucket. Until that succeeds, `maniac status` shows why it has not.
-    fn connect(&self, session: &Session) -> Result {
+    /// Connects to the bucket. Until that succeeds, `maniac status` shows why it has not. The last
+    /// attempt returns false if the service stands by and has nothing to upload.
+    fn connect(&mut self, session: &Session, is_last: bool) -> Result<bool> {
         let directory = self.service.directory()?;
-        let connected = self.service.connect(session);
+        if self.ownership.is_none() && session.records("SELECT 1 FROM maniac_cluster", [])?.is_empty() {
+            self.ownership = self.service.ownership(&self.context)?;
+        }
+        let connected = match &mut self.ownership {
+            Some(ownership) if is_last => ownership.connect_finally(session),
+            Some(ownership) => ownership.connect(session).and(Ok(true)),
+            None => self.service.connect(session).and(Ok(true)),
+        };
         match &connected {
-            Ok(()) => bucket_note::remove(&directory),
+            Ok(_) => bucket_note::remove(&directory),
             Err(failure) => bucket_note::write(&directory, &failure.message),
         }
         connected
     }
 
-    fn start_on(&mut self, session: &Session) -> Result {
+    fn start_on(&mut self, session: &Session, is_configured: bool) -> Result {
         let directory = self.service.directory()?;
         self.service.follow(session)?;
-        self.service.configure(session)?;
+        // Each call appends a version, which a standby must not do for as long as it waits.
+        if !is_configured {
+            self.service.configure(session)?;
+        }
         self.stage = Stage::Connecting;
         if self.service.remote.is_some() && bucket_note::read(&directory).is_none() {
             bucket_note::write(&directory, "the bucket has not answered");
         }
-        self.connect(session)?;
+        self.connect(session, false)?;
         (self.stage, self.service.replaces) = (Stage::Running, false);
         self.store.set_failure(None);
         release_cache(session)?;
@@ -259,10 +290,12 @@ impl DatabaseService {
             Some(Err(failure)) if failure.is(Kind::Busy) => {}
             uploaded => return uploaded.transpose().map(drop),
         }
-        let remote = describe(&Session::new(self.context.locate(&directory)?.read(None, None)?), &directory)?.remote;
-        if remote["version"].as_i64() >= due {
-            return Ok(());
+        let session = Session::new(self.context.locate(&directory)?.read(None, None)?);
+        match session.value("SELECT maniac_wait_remote(?, '0 seconds')", [due]) {
+            Err(failure) if failure.is(Kind::Busy) => {}
+            uploaded => return uploaded.map(drop),
         }
+        let remote = describe(&session, &directory)?.remote;
         let message = format!(
             "the versions after {} are only in {}: {}. Keep that directory, and run the command again",
             remote["version"],
@@ -295,12 +328,13 @@ impl Supervised for DatabaseService {
             self.session = self.session.take().or_else(|| self.service.open_existing(&self.context).ok());
             return Err(failure);
         }
+        let is_configured = self.stage == Stage::Connecting;
         if std::mem::replace(&mut self.stage, Stage::Opening) == Stage::AwaitingFile {
             // A restore may have replaced the store.
             self.session = None;
         }
         let session = self.session.take().map_or_else(|| self.service.open(&self.context), Ok)?;
-        let started = self.start_on(&session);
+        let started = self.start_on(&session, is_configured);
         self.session = Some(session);
         started
     }
@@ -314,6 +348,13 @@ impl Supervised for DatabaseService {
             return self.service.follow(session);
         } else if follows && status.follower.is_null() && status.failure.is_none() {
             return Err(Failure::new(Kind::NotFound, "the store was deleted, or has stopped following its file"));
+        }
+        if let Some(ownership) = &self.ownership {
+            ownership.check(session, &status.remote).inspect_err(|failure| {
+                if !failure.is(Kind::Interrupted) {
+                    self.stage = Stage::Connecting;
+                }
+            })?;
         }
         self.log.set(problems(&status));
         release_cache(session)
@@ -345,15 +386,21 @@ impl Supervised for DatabaseService {
         let is_first = has_file && matches!(self.stage, Stage::AwaitingFile | Stage::Opening);
         let session = if is_first { service.open(&self.context)? } else { service.open_existing(&self.context)? };
         let recorded = match missing {
-            Some(_) if service.is_match => Ok(()),
+            Some(_) if service.is_match || session.value("SELECT maniac_head()", [])? == 0 => Ok(()),
             Some(failure) => Err(failure),
             None if is_first => service.record(&session).and_then(|()| service.configure(&session)),
             None => service.record(&session),
         };
-        if self.stage != Stage::Running && (recorded.is_ok() || !is_first) {
-            self.connect(&session)?;
+        if self.stage != Stage::Running && (recorded.is_ok() || !is_first) && !self.connect(&session, true)? {
+            return recorded;
         }
-        self.close_uploaded(session).and(recorded)
+        let closed = self.close_uploaded(session);
+        if let (Err(failure), Some(ownership)) = (&closed, &self.ownership)
+            && failure.is(Kind::Input)
+        {
+            ownership.rescue(&self.service.open_existing(&self.context)?)?;
+        }
+        closed.and(recorded)
     }
 }
 

@@ -1,10 +1,11 @@
 //! The subcommands that copy data into and out of a store: `import`, `export` and `backup`.
+//! `histories` lists the copies in a bucket.
 
 use maniac_base::Kind;
 use serde_json::{Value, json};
 use sqlite_maniac::default_store;
 
-use crate::args::{Backup, Export, Import, JsonObject, Selection};
+use crate::args::{Backup, Export, Histories, Import, JsonObject, Selection};
 use crate::context::{Context, Session, is_url, utf8};
 use crate::failure::{Failure, Result};
 
@@ -50,8 +51,11 @@ pub fn export(context: &Context, args: &Export) -> Result {
 }
 
 pub fn backup(context: &Context, args: &Backup) -> Result {
-    if args.options.is_some() && !is_url(&args.destination) {
-        return Err(Failure::new(Kind::Input, "--options is for a bucket, and the destination is a directory"));
+    if (args.options.is_some() || args.replace) && !is_url(&args.destination) {
+        return Err(Failure::new(
+            Kind::Input,
+            "--options and --replace are for a bucket, and the destination is a directory",
+        ));
     }
     let beside = default_store(&args.store)?;
     if args.store.is_file() && !beside.exists() {
@@ -59,14 +63,14 @@ pub fn backup(context: &Context, args: &Backup) -> Result {
     }
     let session = context.open(&args.store, &Selection::default())?;
     let version = match is_url(&args.destination) {
-        true => upload(&session, &args.destination, args.options.as_ref())?,
+        true => upload(&session, args)?,
         false => session.value("SELECT maniac_backup(?)", [&args.destination])?,
     };
     context.output.done(&format!("{} has version {version}.", args.destination), &json!({"version": version}))
 }
 
 /// Uploads the store, unless that would silently end its uploads to another bucket.
-fn upload(session: &Session, url: &str, options: Option<&JsonObject>) -> Result<Value> {
+fn upload(session: &Session, Backup { destination: url, options, replace, .. }: &Backup) -> Result<Value> {
     let other =
         session.value("SELECT (SELECT url FROM maniac_remote WHERE rtrim(url, '/') <> rtrim(?, '/'))", [url])?;
     if let Some(other) = other.as_str() {
@@ -74,6 +78,14 @@ fn upload(session: &Session, url: &str, options: Option<&JsonObject>) -> Result<
             format!("the store is uploaded to {other}, and can have one bucket: to change it, call maniac_remote");
         return Err(Failure::new(Kind::Exists, message));
     }
-    session.value("SELECT maniac_remote(?, ?)", (url, options_text(options)))?;
+    let sql = if *replace { "SELECT maniac_remote(?, ?, 'replace')" } else { "SELECT maniac_remote(?, ?)" };
+    session.value(sql, (url, options_text(options.as_ref())))?;
     session.wait_for_upload()
+}
+
+pub fn histories(context: &Context, args: &Histories) -> Result {
+    let columns =
+        ["kind", "version", "committed_at", "key_id", "url"].map(|name| format!("value ->> '{name}' AS {name}"));
+    let sql = format!("SELECT {} FROM json_each(maniac_remote_histories(?, ?))", columns.join(", "));
+    Session::without_store(context)?.print(context.output, &sql, (&args.url, options_text(args.options.as_ref())))
 }

@@ -83,9 +83,10 @@ pub fn aside(context: &Context<'_>) -> Result<String> {
 
 pub fn histories(context: &Context<'_>) -> Result<String> {
     let (url, options) = bucket(context)?;
-    let describe = |History { url, kind, version, time_ms, key_id }| {
+    let describe = |History { url, kind, newest, key_id }| {
+        let (version, time) = newest.map(|(version, time_ms)| (version.0, time_text(time_ms))).unzip();
         let key_id = key_id.map(|id| format!("{id:016x}"));
-        json!({"url": url, "kind": kind, "version": version.0, "committed_at": time_text(time_ms), "key_id": key_id})
+        json!({"url": url, "kind": kind, "version": version, "committed_at": time, "key_id": key_id})
     };
     let all = maniac_remote::histories(&url, &options, &should_continue(context)?).map_err(sql)?;
     Ok(serde_json::Value::from_iter(all.into_iter().map(describe)).to_string())

@@ -42,6 +42,8 @@ pub fn new_runtime(name: &str, thread_count: usize) -> std::io::Result<Runtime> 
     };
     Builder::new_multi_thread()
         .worker_threads(thread_count)
+        // The renewals of leases in folders must not keep the threads for file operations alive.
+        .thread_keep_alive(Duration::from_secs(1))
         .thread_name(name)
         .on_thread_start(prepare)
         .enable_all()

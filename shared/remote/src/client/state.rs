@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use maniac_base::{Checksum, Version};
-use maniac_log::LogError;
+use maniac_log::{EntryKind, HEADER, LogError, last_entry};
 use maniac_store::{LogPiece, LogPosition, Store, StoreError};
 
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
@@ -75,6 +75,23 @@ impl BucketState {
     /// Returns all log pieces in order, including the root's inline tail.
     pub fn log(&self) -> impl Iterator<Item = LogPiece> {
         self.pieces().map(|stored| stored.piece).chain(self.root.tail.as_ref().map(|(piece, _)| *piece))
+    }
+
+    /// Returns true if the bucket has no version, or only a few changes of settings.
+    pub fn is_unused(&self) -> bool {
+        let whole = self.root.tail.as_ref().filter(|(tail, _)| (tail.segment, tail.start) == (Version(1), 0));
+        let Some(mut entries) = whole.and_then(|(_, bytes)| bytes.get(HEADER as usize..)) else {
+            return self.root.end.version == Version(0);
+        };
+        while !entries.is_empty() {
+            match last_entry(entries) {
+                Some(last) if matches!(last.kind, Some(EntryKind::Retention | EntryKind::SizeLimits)) => {
+                    entries = &entries[..entries.len() - last.length as usize];
+                }
+                _ => return false,
+            }
+        }
+        true
     }
 
     /// Returns true if the log starts after version 1, but the bucket has no checkpoint.

@@ -26,10 +26,9 @@ pub struct History {
     pub url: String,
     /// `current`, `replaced` or `diverged`.
     pub kind: String,
-    /// Its newest version.
-    pub version: Version,
-    /// That version's commit time, in milliseconds since the Unix epoch.
-    pub time_ms: i64,
+    /// Its newest version and that one's time, in milliseconds since the Unix epoch. They are `None`
+    /// if its root is unreadable.
+    pub newest: Option<(Version, i64)>,
     /// The id of the key that opens it, if it is encrypted.
     pub key_id: Option<u64>,
 }
@@ -43,16 +42,16 @@ pub fn histories(url: &str, options: &str, should_continue: ShouldContinue<'_>) 
     let aside = list(&bucket, should_continue)?;
     let mut found = Vec::new();
     for (kind, bucket) in [("current".to_owned(), bucket)].into_iter().chain(aside) {
-        match bucket.get(ROOT_NAME, should_continue)?.map(|(bytes, _)| Root::decode(&bytes)) {
+        let (newest, key_id) = match bucket.get(ROOT_NAME, should_continue)?.map(|(bytes, _)| Root::decode(&bytes)) {
             Some(Ok(Root { end, time_ms, key, .. })) if end.version > Version(0) => {
-                let url = bucket.url().to_owned();
-                found.push(History { url, kind, version: end.version, time_ms, key_id: master_key_id(&key) });
+                (Some((end.version, time_ms)), master_key_id(&key))
             }
-            Some(Err(why)) => tracing::error!(url = bucket.url(), ?why, "the root of a history is unreadable"),
-            _ => (),
-        }
+            Some(Err(_)) => (None, None),
+            _ => continue,
+        };
+        found.push(History { url: bucket.url().to_owned(), kind, newest, key_id });
     }
-    found.sort_by_key(|history| (history.kind != "current", history.time_ms));
+    found.sort_by_key(|history| (history.kind != "current", history.newest.map(|(_, time_ms)| time_ms)));
     Ok(found)
 }
 

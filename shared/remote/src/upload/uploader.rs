@@ -158,8 +158,8 @@ impl Uploader {
                 self.check_rootless(store, should_continue)?;
                 BucketState { root: first, index: Index::default(), seen: ObjectVersion::ABSENT }
             }
-            // Another store has claimed the prefix, but has uploaded no version.
-            Some(mut state) if state.root.store != first.store && state.root.end.version == Version(0) => {
+            // Another store has claimed the prefix, but has uploaded no commit.
+            Some(mut state) if state.root.store != first.store && state.is_unused() => {
                 state.drop_where(|_| true, |_| true);
                 BucketState { root: Root { number: state.root.number, index: state.root.index, ..first }, ..state }
             }

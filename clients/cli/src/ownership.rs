@@ -1,0 +1,205 @@
+//! Decides whether a store may write to its prefix, and what becomes of its commits if it may not.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use maniac_base::Kind;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::context::{Context, Session, utf8};
+use crate::failure::{Failure, Result};
+use crate::service_log::log;
+use crate::signals;
+use crate::stop::Stop;
+
+/// The interval at which an instance that waits reads the lease.
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The result of `maniac_remote_lease`.
+#[derive(Deserialize, PartialEq)]
+#[serde(tag = "state", rename_all = "lowercase")]
+pub enum Lease {
+    Released,
+    Held,
+    Requested { by: String },
+    Shared,
+    Taken { by: String, timeout_ms: u64 },
+}
+
+/// The result of `maniac_remote_compare`.
+#[derive(Clone, Copy, Deserialize, PartialEq)]
+#[serde(rename_all = "lowercase")]
+pub enum Comparison {
+    Equal,
+    Ahead,
+    Behind,
+    Diverged,
+    Unrelated,
+}
+
+/// The result of `maniac_remote_aside`.
+#[derive(Deserialize)]
+pub struct Aside {
+    pub url: String,
+    pub uploaded: bool,
+}
+
+fn parse<T: DeserializeOwned>(value: Value) -> Result<T> {
+    serde_json::from_value(value).map_err(|error| Failure::new(Kind::Internal, error))
+}
+
+/// A store's claim to a prefix. Dropping it releases the lease, so the store must be closed first.
+pub struct Ownership {
+    pub url: String,
+    pub options: Option<String>,
+    pub store: PathBuf,
+    context: Context,
+    /// The store's version at the last comparison, and its result, which spare a standby the requests.
+    compared: Option<(Value, Comparison)>,
+}
+
+impl Ownership {
+    pub fn new(context: &Context, url: String, options: Option<String>, store: PathBuf) -> Ownership {
+        Ownership { url, options, store, context: Context { keyfile: None, ..*context }, compared: None }
+    }
+
+    pub fn lease(&self, session: &Session, action: &str) -> Result<Lease> {
+        let parameters = (&self.url, utf8(&self.store)?, action, &self.options);
+        parse(session.json("SELECT maniac_remote_lease(?, ?, ?, ?)", parameters)?)
+    }
+
+    pub fn compare(&self, session: &Session) -> Result<Comparison> {
+        parse(session.value("SELECT maniac_remote_compare(?, ?)", (&self.url, &self.options))?)
+    }
+
+    pub fn upload_aside(&self, session: &Session) -> Result<Aside> {
+        parse(session.json("SELECT maniac_remote_aside(?, ?)", (&self.url, &self.options))?)
+    }
+
+    /// Makes the store the prefix's writer, which fences the previous one.
+    pub fn claim(&self, session: &Session) -> Result {
+        session.value("SELECT maniac_remote(?, ?)", (&self.url, &self.options)).map(drop)
+    }
+
+    /// Takes the lease, and starts the uploads. Fails with `Busy` or `Stale` if the service shall
+    /// stand by and call again. Each call uploads a diverged store aside.
+    pub fn connect(&mut self, session: &Session) -> Result {
+        let (version, is_first) =
+            (session.value("SELECT latest_version FROM maniac_store", [])?, self.compared.is_none());
+        let comparison = match &self.compared {
+            Some((compared, comparison)) if *compared == version => *comparison,
+            _ => self.compare(session)?,
+        };
+        self.compared = Some((version, comparison));
+        if comparison == Comparison::Behind {
+            self.lease(session, "release")?;
+            let message = format!(
+                "standing by: {} has newer commits than this copy. To continue here, stop the application, and \
+                 start it with `maniac run`",
+                self.url
+            );
+            return Err(Failure::new(Kind::Stale, message));
+        } else if matches!(comparison, Comparison::Diverged | Comparison::Unrelated) {
+            // Without another instance, this is a mistake in the setup and not an overlap.
+            let is_mistake = is_first && self.lease(session, "acquire")? == Lease::Held;
+            self.lease(session, "release")?;
+            let failure = self.refusal(comparison, &self.upload_aside(session)?);
+            return Err(if is_mistake { failure } else { Failure::new(Kind::Stale, failure.message) });
+        } else if let Lease::Taken { by, .. } = self.lease(session, "acquire")? {
+            return Err(Failure::new(Kind::Busy, format!("standing by: {by} holds the lease of {}", self.url)));
+        }
+        // The previous owner may have uploaded since the comparison.
+        self.compared = Some((Value::Null, comparison));
+        match self.claim(session) {
+            Err(failure) if failure.is(Kind::Input) && self.compare(session)? != comparison => self.connect(session),
+            claimed => claimed,
+        }
+    }
+
+    /// Fails if the service has to connect again. `remote` is the row of `maniac_remote`.
+    pub fn check(&self, session: &Session, remote: &Value) -> Result {
+        let lease = match self.lease(session, "status")? {
+            // This makes no request while the other process lives.
+            Lease::Shared => self.lease(session, "acquire")?,
+            lease => lease,
+        };
+        match (lease, remote["last_error"].as_str().filter(|error| error.contains("has taken over"))) {
+            (Lease::Taken { by, .. }, _) => Err(self.loss(&by)),
+            (_, Some(error)) => Err(Failure::new(Kind::Stale, error)),
+            _ => Ok(()),
+        }
+    }
+
+    pub fn loss(&self, by: &str) -> Failure {
+        Failure::new(Kind::Stale, format!("{by} has taken over {}", self.url))
+    }
+
+    /// Takes the lease if it is released or expires within its timeout, and the store could use it.
+    pub fn wait_for_lease(&self, session: &Session) -> Result {
+        let mut since = None::<Instant>;
+        if self.compare(session)? != Comparison::Ahead {
+            return Ok(());
+        }
+        while let Lease::Taken { by, timeout_ms } = self.lease(session, "acquire")? {
+            if since.is_none() {
+                log(&self.context, "info", &self.url, &format!("waiting for the lease of {by}"));
+            }
+            if since.get_or_insert_with(Instant::now).elapsed() > Duration::from_millis(timeout_ms) + POLL_INTERVAL {
+                break;
+            }
+            signals::sleep(POLL_INTERVAL)?;
+        }
+        Ok(())
+    }
+
+    /// Connects before an exit. Returns false if the store stands by and has nothing to upload.
+    /// Commits that the prefix does not accept are uploaded aside, and are an error.
+    pub fn connect_finally(&mut self, session: &Session) -> Result<bool> {
+        let Err(failure) = self.connect(session) else { return Ok(true) };
+        let stands_by = failure.is(Kind::Busy) || failure.is(Kind::Stale);
+        if stands_by || failure.is(Kind::Corrupt) {
+            self.rescue(session)?;
+        }
+        if stands_by { Ok(false) } else { Err(failure) }
+    }
+
+    /// Uploads the store aside and fails, unless the prefix has all its commits.
+    pub fn rescue(&self, session: &Session) -> Result {
+        match self.compare(session) {
+            Ok(Comparison::Equal | Comparison::Behind) => Ok(()),
+            Ok(comparison) => Err(self.refusal(comparison, &self.upload_aside(session)?)),
+            Err(failure) if failure.is(Kind::Corrupt) => {
+                let message =
+                    format!("{}. The store was uploaded to {}", failure.message, self.upload_aside(session)?.url);
+                Err(Failure::new(Kind::Corrupt, message))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Returns the error for commits that were uploaded aside.
+    pub fn refusal(&self, comparison: Comparison, aside: &Aside) -> Failure {
+        let cause = match comparison {
+            Comparison::Unrelated => "has another store already",
+            Comparison::Diverged => "has diverged from this store",
+            _ => "does not accept uploads from this instance",
+        };
+        let message = format!(
+            "{} {cause}, so the commits of {} were uploaded aside. Restore them from {}",
+            self.url,
+            self.store.display(),
+            aside.url
+        );
+        Failure::new(Kind::Input, message)
+    }
+}
+
+impl Drop for Ownership {
+    fn drop(&mut self) {
+        if let Err(failure) = Stop::default().enter(|| self.lease(&Session::without_store(&self.context)?, "release")) {
+            log(&self.context, "error", &self.url, &format!("the lease stays until it expires: {}", failure.message));
+        }
+    }
+}

@@ -1,0 +1,267 @@
+"""One writer owns a prefix, and no commit is dropped silently. MANIAC_SEED chooses the deployments."""
+
+import contextlib
+import json
+import os
+import pathlib
+import random
+import re
+import shlex
+import shutil
+import subprocess
+from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM, SIGUSR1
+
+from deploying import APPLICATION, HOME, URL, Disk, Instance, aside, restored
+from following import MANIAC, ROOT, connect, create, maniac, maniac_json, run_case
+from polling import eventually
+
+LEASE = HOME / "backups/app/lease"
+
+
+def insert(file, value):
+    with contextlib.closing(connect(file) if os.path.exists(file) else create(name=file)) as db:
+        db.execute("INSERT INTO t(v) VALUES (?)", [value])
+
+
+def commit(instance):
+    before = instance.commits()
+    return instance.signal(SIGUSR1).until(lambda: instance.commits() > before)
+
+
+class Deployment:
+    """Each step begins and ends with one running owner."""
+
+    def __init__(self, rng):
+        self.rng, self.owner, self.free_disks = rng, Instance().started(), []
+        #: The commits that the prefix's own history must have, and those that may be aside instead.
+        self.current, self.anywhere = set(), set()
+
+    def launch(self, *flags):
+        """Starts an instance on a new disk, or on one that an earlier instance has left."""
+        reuses = self.free_disks and "--handover" not in flags and self.rng.random() < 0.6
+        return Instance(*flags, disk=self.free_disks.pop(self.rng.randrange(len(self.free_disks))) if reuses else None)
+
+    def succeed(self, successor):
+        self.current |= self.owner.exits(0).commits()
+        self.free_disks.append(self.owner.disk)
+        self.owner = successor.started()
+
+    def overlap(self):
+        successor = self.launch().logs("waiting for the lease")
+        commit(self.owner)
+        assert not successor.commits()
+        self.owner.signal(SIGTERM)
+        self.succeed(successor)
+
+    def handover(self):
+        self.succeed(self.launch("--handover"))
+
+    def aborted_deploy(self):
+        self.launch().logs("waiting for the lease").signal(self.rng.choice([SIGTERM, SIGKILL])).process.wait()
+
+    def wrong_key(self):
+        for name in "wrong", "missing":
+            assert not self.launch("--handover", "--keyfile", HOME / name).exits(1).logs("key").commits()
+
+    def kill_and_restart(self):
+        self.current |= self.owner.signal(SIGKILL).exits(-SIGKILL).commits()
+        self.owner = Instance(disk=self.owner.disk).started()
+
+    def kill_and_move(self):
+        old = self.owner
+        old.disk.set_online(False)
+        self.anywhere |= commit(old).signal(SIGKILL).exits(-SIGKILL).commits()
+        self.owner = self.launch().started()
+        self.current |= self.owner.signal(SIGTERM).exits(0).commits()
+        old.disk.set_online(True)
+        assert not Instance(disk=old.disk).exits(1).logs("uploaded aside").commits()
+        self.owner = Instance(disk=old.disk).started()
+
+    def partition(self):
+        old = self.owner
+        old.disk.set_online(False)
+        self.owner = self.launch().started()
+        commit(old).disk.set_online(True)
+        self.anywhere |= old.exits(1).logs("uploaded aside").commits()
+        self.free_disks.append(old.disk)
+
+    def stop_in_an_outage(self):
+        disk = self.owner.disk
+        disk.set_online(False)
+        self.current |= self.owner.signal(SIGTERM).exits(1).commits()
+        disk.set_online(True)
+        self.owner = Instance(disk=disk).started()
+
+
+def random_deployments():
+    rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
+    for name in "key", "wrong":
+        (HOME / name).write_bytes(rng.randbytes(32))
+    if rng.random() < 0.5:
+        os.environ["MANIAC_KEYFILE"] = str(HOME / "key")
+    deployment = Deployment(rng)
+    eventually(lambda: aside("current"))
+    steps = "overlap handover aborted_deploy wrong_key kill_and_restart kill_and_move partition stop_in_an_outage".split()
+    steps *= int(os.environ.get("MANIAC_ROUNDS", 1))
+    for step in rng.sample(steps, len(steps)):
+        print(step, flush=True)
+        for _ in range(rng.randrange(3)):
+            commit(deployment.owner)
+        getattr(deployment, step)()
+    assert deployment.current | deployment.owner.signal(SIGTERM).exits(0).commits() <= restored()
+    assert deployment.anywhere <= restored().union(*map(restored, aside()))
+    assert len(aside()) == steps.count("partition") + steps.count("kill_and_move")
+
+
+def the_same_store_resumes():
+    first = Instance(lease="1 day").started()
+    second = Instance(disk=first.disk, lease="1 day").logs("another process on the same store")
+    first.signal(SIGKILL)
+    second.started().signal(SIGKILL).exits(-SIGKILL)
+    copy = Disk()
+    shutil.copytree(f"{first.disk.file}.maniac", f"{copy.file}.maniac")
+    Instance(disk=copy).logs("waiting for the lease").signal(SIGTERM).exits(130)
+    # The server's clock decides, and not that of the holder.
+    LEASE.write_text(json.dumps(json.loads(LEASE.read_text()) | {"renewed_ms": 0}))
+    waiting = Instance(disk=copy).logs("waiting for the lease")
+    os.utime(LEASE, (0, 0))
+    waiting.started().signal(SIGTERM).exits(0)
+
+
+def handovers():
+    def wait_for_renewals():
+        number = json.loads(LEASE.read_text())["number"]
+        eventually(lambda: json.loads(LEASE.read_text())["number"] > number + 2)
+
+    first = Instance().started()
+    # A request whose instance has died stops nothing.
+    (HOME / "request").write_text(json.dumps(json.loads(LEASE.read_text()) | {"successor": "gone"}))
+    (HOME / "request").replace(LEASE)
+    wait_for_renewals()
+    second = Instance("--handover", disk=commit(first).disk).started()
+    third = Instance("--handover", lease="5 seconds").started()
+    restarted = Instance("--handover", disk=second.exits(0).disk).logs("waiting for the lease")
+    wait_for_renewals()
+    assert not restarted.signal(SIGTERM).exits(130).commits()
+    assert first.exits(0).commits() | second.commits() | third.signal(SIGTERM).exits(0).commits() == restored()
+
+
+def followers_stand_by():
+    def follower(disk=None):
+        if not disk:
+            maniac("restore", URL, (disk := Disk()).file)
+        return Instance("--retention", "3 days", disk=disk, verb="follow")
+
+    insert((disk := Disk()).file, "first")
+    owner = follower(disk).logs("following")
+    follower(disk).logs("following").signal(SIGTERM).exits(0)
+    idle, stale, busy = [follower().logs("standing by") for _ in range(3)]
+    idle.signal(SIGTERM).exits(0)
+    assert "holds the lease" in maniac("backup", idle.disk.file, URL, code=5)
+    insert(busy.disk.file, "early")
+    busy.signal(SIGTERM).exits(1).logs("uploaded aside")
+    insert(disk.file, "draining")
+    owner.signal(SIGTERM).exits(0)
+    stale.logs("has newer commits").signal(SIGTERM).exits(0)
+    assert (restored(), *map(restored, aside())) == ({"first", "draining"}, {"first", "early"})
+
+    owner = Instance(disk=disk, verb="follow").logs("following")
+    successor = follower().logs("standing by")
+    disk.set_online(False)
+    owner.signal(SIGSTOP)
+    insert(successor.logs("following").disk.file, "new")
+    successor.signal(SIGTERM).exits(0)
+    disk.set_online(True)
+    insert(disk.file, "late")
+    owner.signal(SIGCONT).logs("uploaded aside")
+    insert(disk.file, "later")
+    owner.signal(SIGTERM).exits(1)
+    assert restored() == {"first", "draining", "new"}
+    assert [restored(url) for url in aside()[1:]] == [{"first", "draining", "late", "later"}]
+
+
+def first_starts():
+    def run(*command, url=URL, disk=None):
+        return Instance(disk=disk, command=[MANIAC, "run", "app.db", "--remote", url, "--retention", "1 day", "--", *command])
+
+    for name, *flags in ["a.db"], ["b.db", "--retention", "1 day"], ["c.db"]:
+        pathlib.Path(name).touch()
+        maniac("follow", name, "--remote", URL, "--once", *flags)
+        assert maniac_json("status", name, code=3)["remote"]
+    run("sh", "-c", "touch app.db; exit 7").exits(7)
+    run("sh", "-c", "kill -9 $$").exits(137)
+    run("./absent").exits(4)
+    run("true", url=f"file://{HOME}/unmounted/app").exits(1).logs("mount that directory")
+    # The shell exits first, and leaves the application in its process group.
+    first = run("sh", "-c", '"$@" & wait', "-", *APPLICATION).started().signal(SIGTERM).exits(143)
+    assert len(first.commits()) == 2 and first.commits() == restored()
+    insert((seeded := Disk()).file, "seed")
+    run("true", disk=seeded).exits(1).logs("has another store already")
+
+    os.rename("backups/app/root", "root")
+    assert not Instance().exits(1).commits()
+    os.rename("root", "backups/app/root")
+    insert(first.disk.file, os.urandom(200_000))
+    version = maniac_json("follow", first.disk.file, "--remote", URL, "--once")["version"]
+    os.remove("backups/app/root")
+    assert "has another store already" in maniac("follow", seeded.file, "--remote", URL, "--once", code=1)
+    assert first.commits() < restored(URL, "--at", version)
+
+
+def a_file_goes_back_in_time():
+    for value in "good", "mistake":
+        insert("app.db", value)
+        maniac("follow", "app.db", "--remote", URL, "--once")
+    maniac("restore", URL, (disk := Disk()).file, "--at", 1)
+    commits = Instance(disk=disk).started().signal(SIGTERM).exits(0).commits()
+    assert (restored(), restored(URL, "--at", 2)) == ({"good"} | commits, {"good", "mistake"})
+
+
+def a_store_goes_back_in_time():
+    maniac("sql", "a.maniac", "--create", "CREATE TABLE t AS SELECT 'good' v, randomblob(2e6) b; INSERT INTO t VALUES ('mistake', 0)")
+    maniac("backup", "a.maniac", URL)
+    maniac("restore", URL, "b.maniac", "--at", 1)
+    assert "--replace" in maniac("backup", "b.maniac", URL, code=1)
+    maniac("backup", "b.maniac", URL, "--replace")
+    maniac("sql", "b.maniac", "INSERT INTO t VALUES ('new', 0); SELECT maniac_wait_remote(), maniac_gc_remote()")
+    assert (restored(), *map(restored, aside("replaced"))) == ({"good", "new"}, {"good", "mistake"})
+    maniac("sql", "a.maniac", f"SELECT maniac_remote_aside('{URL}')")
+    maniac("sql", "b.maniac", "SELECT maniac_retain('0 seconds'), maniac_gc_remote()")
+    assert not aside("replaced") and [restored(url) for url in aside()] == [{"good", "mistake"}]
+
+
+def a_restored_store_gets_another_key():
+    os.environ["MANIAC_KEY"] = "ab" * 32
+    maniac("sql", "a.maniac", "--create", "CREATE TABLE t AS SELECT 'old' AS v; UPDATE t SET v = 'new'")
+    maniac("backup", "a.maniac", URL)
+    # A large transaction gives the bucket a checkpoint, at which a restored store begins.
+    maniac("sql", "a.maniac", "SELECT maniac_compress('zstd'), maniac_gc(); CREATE TABLE large AS SELECT zeroblob(7e7)")
+    maniac("restore", URL, "b.maniac")
+    maniac("sql", "b.maniac", f"SELECT maniac_remote('{URL}'), maniac_rekey('{'cd' * 32}'), maniac_wait_remote()")
+    assert [restored(url, "--at", 1) for url in aside("replaced")] == [{"old"}]
+    os.environ["MANIAC_KEY"] = "cd" * 32
+    assert restored() == {"new"}
+
+
+def recipes():
+    """Runs the entrypoint as process 1, and then the unit's command on another disk."""
+    server = HOME / "server"
+    server.write_text(f"#!/bin/sh\nexec {shlex.join(APPLICATION)}")
+    server.chmod(0o755)
+    page = (ROOT / "docs/litestream.md").read_text()
+    paths = {"s3://backups/app": URL, "/usr/local/bin/maniac": MANIAC, "/usr/local/bin/server": server, "/var/lib/app/": "", "/etc/": ""}
+    for shown, actual in paths.items():
+        page = page.replace(shown, str(actual))
+    container = Disk()
+    insert(container.file, "from Litestream")
+    first = re.search(r"^maniac (follow .*)", page, re.M)[1]
+    subprocess.run([MANIAC, *first.split()], cwd=container.path, check=True)
+    words = [word for array in re.findall(r"^(?:ENTRYPOINT|CMD) (\[.*?\])", page, re.M | re.S) for word in json.loads(array.replace("\\", ""))]
+    old = Instance(command=["unshare", "-rpf", "--mount-proc", "--kill-child", *words]).started()
+    ((host := Disk()).path / "maniac.toml").write_text(re.search(r"```toml\n(.*?)```", page, re.S)[1])
+    new = Instance(disk=host, command=re.search(r"^ExecStart=(.*)", page, re.M)[1].split()).logs("waiting for the lease")
+    os.kill(int(pathlib.Path(f"/proc/{old.process.pid}/task/{old.process.pid}/children").read_text()), SIGTERM)
+    assert {"from Litestream"} | old.exits(0).commits() | new.started().signal(SIGTERM).exits(0).commits() == restored()
+
+
+run_case(globals())
