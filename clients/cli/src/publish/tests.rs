@@ -4,6 +4,7 @@ use super::publisher::{Resume, resume_point};
 use super::sink::SinkState;
 use super::*;
 use crate::args::{Args, Command};
+use crate::failure::Failure;
 
 #[test]
 fn urls_select_destinations_and_hide_credentials() {
