@@ -1,4 +1,4 @@
-"""Measures idle tenants, and a busy one among them. Prints Markdown.
+"""Measures a restart of tenants, their idle cost, and a busy one among them. Prints Markdown.
 
 Usage: tenants.py EXTENSION DIRECTORY
 
@@ -21,6 +21,8 @@ SCALE = int(os.environ.get("MANIAC_BENCH_SCALE", 1))
 TENANTS = 1000 // SCALE
 COMMITS = 100 if SCALE > 1 else 500
 IDLE_SECONDS = 3 if SCALE > 1 else 20
+# The tenants that commit while DuckDB is down.
+CHANGED = range(0, TENANTS, 10)
 # The time after which all stores have been closed.
 SETTLE_SECONDS = 11
 TABLES = """CREATE TABLE orders(id INTEGER PRIMARY KEY, amount INTEGER, note TEXT);
@@ -60,6 +62,13 @@ def create(kind):
         db.close()
 
 
+def change(kind):
+    for number in CHANGED:
+        db = connect(kind, number)
+        db.execute("INSERT INTO orders(amount) VALUES (1)")
+        db.close()
+
+
 def anonymous_mb():
     return int(pathlib.Path("/proc/self/status").read_text().split("RssAnon:")[1].split()[0]) / 1024
 
@@ -81,6 +90,7 @@ def measure(kind, step):
     """`step` is "load", "resume" or "control". The control uses the tables that the others leave."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 1024))
     folder, suffix, arguments = KINDS[kind]
+    opened, cpu = time.perf_counter(), time.process_time()
     con = duckdb.connect(f"{folder}_olap.db", config={"allow_unsigned_extensions": "true"})
     con.execute(f"SET enable_progress_bar = false; LOAD '{EXTENSION}.duckdb_extension'")
     start = time.perf_counter()
@@ -90,7 +100,12 @@ def measure(kind, step):
     else:
         rows = con.execute(f"CALL maniac_attach_all({arguments}, combine := true, mode := 'streaming')").fetchall()
         assert len(rows) == TENANTS and not any(row[-1] for row in rows), [row for row in rows if row[-1]][:1]
-    found, start = {"attach": time.perf_counter() - start}, time.perf_counter()
+    found = {"attach": time.perf_counter() - start}
+    if step == "resume":
+        con.execute(f"CALL maniac_wait('{folder}')").fetchall()
+        found |= {"restart": time.perf_counter() - opened, "restart_cpu": time.process_time() - cpu}
+        assert con.execute(f"SELECT count(*) FROM {folder}.orders").fetchone()[0] == 100 * TENANTS + len(CHANGED)
+    start = time.perf_counter()
     assert con.execute(f"SELECT count(*) FROM {folder}.customers").fetchone()[0] == 100 * TENANTS
     found["query"] = (time.perf_counter() - start) * 1000
     if step != "load":
@@ -111,13 +126,18 @@ def in_process(*arguments):
 
 def main():
     print(f"## Tenants\n\n{TENANTS:,} tenants with two tables of 100 rows. The control has the same tables and one mirror.\n")
-    print("| tenants | first attach, s | next attach, s | idle, % of a core | control | MB a tenant above the control "
+    print("A tenth of them commit while DuckDB is down. The restart lasts from opening the database until all are current.\n")
+    print("| tenants | first attach, s | next attach, s | restart, s | restart, processor s "
+          "| idle, % of a core | control | MB a tenant above the control "
           "| open files | threads | a busy tenant's median lag, ms | control | ratio | query of all tenants, ms |")
-    print("|---" * 12 + "|")
+    print("|---" * 14 + "|")
     for kind in KINDS:
         create(kind)
-        load, own, control = (in_process(kind, step) for step in ("load", "resume", "control"))
-        print(f"| {kind} | {load['attach']:.1f} | {own['attach']:.1f} | {own['cpu']:.1f} | {control['cpu']:.1f} "
+        load = in_process(kind, "load")
+        change(kind)
+        own, control = (in_process(kind, step) for step in ("resume", "control"))
+        print(f"| {kind} | {load['attach']:.1f} | {own['attach']:.1f} | {own['restart']:.1f} | {own['restart_cpu']:.1f} "
+              f"| {own['cpu']:.1f} | {control['cpu']:.1f} "
               f"| {(own['mb'] - control['mb']) / TENANTS:.2f} | {own['files']} | {own['threads']} | {own['lag']:.1f} "
               f"| {control['lag']:.1f} | {own['lag'] / control['lag']:.2f}x | {own['query']:.0f} |", flush=True)
 

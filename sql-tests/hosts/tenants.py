@@ -155,6 +155,32 @@ def stores():
     db.close()
 
 
+def restart():
+    """The tenants share one listing of the views, in which each finds its own."""
+    for name in "abc":
+        write(f"tenants/{name}.maniac", f"{ORDERS}; CREATE VIEW of_{name} AS SELECT id FROM orders")
+    attach = "CALL maniac_attach_all('tenants/*.maniac', combine := true); CALL maniac_wait('tenants')"
+    views = "SELECT view_name FROM duckdb_views() WHERE view_name LIKE 'of%' ORDER BY 1"
+    DuckDB(attach).kill()
+    write("tenants/b.maniac", "DROP VIEW of_b; UPDATE orders SET amount = 11")
+    db = DuckDB("ALTER TABLE tenants__c.orders ALTER amount TYPE DOUBLE USING 0")
+    # The shell prints a warning about its own log.
+    with contextlib.suppress(Failure):
+        db("CALL enable_logging('QueryLog', storage := 'memory')")
+    db(attach)
+    assert db("SELECT count(*) FROM duckdb_logs WHERE message LIKE 'SELECT schema_name, view_name%'") == [(1,)]
+    assert db("SELECT tenant, amount FROM tenants.orders ORDER BY 1") == [("a", 10), ("b", 11), ("c", 10)]
+    db.reaches(views, [("of_a",), ("of_c",)])
+    # A later attach does not use that listing.
+    write("tenants/a.maniac", "CREATE VIEW of_later AS SELECT id FROM orders")
+    db.reaches(views, [("of_a",), ("of_c",), ("of_later",)])
+    db("CALL maniac_detach('tenants__a')")
+    write("tenants/a.maniac", "DROP VIEW of_later")
+    db(attach)
+    db.reaches(views, [("of_a",), ("of_c",)])
+    db.close()
+
+
 def errors():
     write("tenants/a.maniac", ORDERS)
     db = DuckDB()

@@ -4,7 +4,7 @@ use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases};
 
 #[test]
 fn tenants_are_attached_and_combined() {
-    run_cases("tenants.py", &["stores", "mappings", "combined_rows", "branches", "neighbours", "errors"]);
+    run_cases("tenants.py", &["stores", "mappings", "combined_rows", "branches", "neighbours", "errors", "restart"]);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use std::{mem, ptr, thread};
 use libduckdb_sys as ffi;
 
 use super::activity::{Activity, ActivityGuard};
+use super::catalog_cache::{CatalogCache, TextRow};
 use super::ddl_guard::{DdlGuard, GuardSlot};
 use super::error::{database_error, internal_error};
 use super::handles::{Handle, HandleRegistry};
@@ -23,9 +24,6 @@ use super::result_columns::columns_of;
 use super::{calls, exit};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::sql::{AsSql, SqlPart, sql};
-
-/// A row of a text result; `None` is NULL.
-pub type TextRow = Vec<Option<String>>;
 
 /// The only statement that may start while the process exits.
 const ROLLBACK: &str = "ROLLBACK";
@@ -52,6 +50,7 @@ pub struct Session {
     /// The statements that `run_recurring` has cached, with their run counts.
     plans: RefCell<HashMap<String, (Statement, u32)>>,
     guard: GuardSlot<Session>,
+    pub(super) catalog_cache: Option<CatalogCache>,
     pub(super) references: Option<References>,
     pub(super) activity: Arc<Activity>,
 }
@@ -78,6 +77,7 @@ impl Session {
             numbers: RefCell::default(),
             plans: RefCell::default(),
             guard: GuardSlot::new(),
+            catalog_cache: None,
             references: None,
             activity: Arc::default(),
         }
@@ -240,6 +240,26 @@ impl Session {
     /// Fails like `query`.
     pub fn value(&self, sql: impl AsSql) -> Result<Option<String>> {
         self.query(sql).map(only_value)
+    }
+
+    /// Like `query`, for facts that attaching another mirror does not change. The result comes from
+    /// the session's [`CatalogCache`], if it has one.
+    ///
+    /// # Errors
+    /// Fails like `query`.
+    pub fn catalog_query(&self, sql: impl AsSql) -> Result<Arc<[TextRow]>> {
+        match &self.catalog_cache {
+            Some(cache) => cache.get_or_run(sql.as_sql(), || self.query(sql)),
+            None => self.query(sql).map(Arc::from),
+        }
+    }
+
+    /// Returns the first value of a [`Session::catalog_query`].
+    ///
+    /// # Errors
+    /// Fails like `query`.
+    pub fn catalog_value(&self, sql: impl AsSql) -> Result<Option<String>> {
+        self.catalog_query(sql).map(|rows| only_value(rows.to_vec()))
     }
 
     /// Runs `work` in a transaction, which commits if it succeeds and is rolled back otherwise.

@@ -9,7 +9,7 @@ use dashmap::DashMap;
 use maniac_disk::threads;
 use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::{Activity, Busy, Session, busy};
+use crate::{Activity, Busy, CatalogCache, Session, busy};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Sql;
 
@@ -208,6 +208,13 @@ impl Lease {
         }
     }
 
+    /// Sets the cache of [`Session::catalog_query`], until the connection returns to the pool.
+    pub fn set_catalog_cache(&mut self, cache: Option<CatalogCache>) {
+        if let Some(session) = &mut self.session {
+            session.catalog_cache = cache;
+        }
+    }
+
     /// Returns the pool of this connection.
     pub fn pool(&self) -> Weak<Sessions> {
         self.sessions.clone()
@@ -250,6 +257,7 @@ impl Deref for Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
+        self.set_catalog_cache(None);
         if let (Some(session), Some(sessions)) = (self.session.take(), self.sessions.upgrade()) {
             session.forget_plans();
             sessions.keep(session);

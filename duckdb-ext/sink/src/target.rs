@@ -33,19 +33,19 @@ impl Target {
         if lake.is_some() && database.is_some() {
             return Err(Error::input("lake := and database := name two targets; give one of them"));
         }
-        let rows = session.query(
+        let rows = session.catalog_query(
             "SELECT database_name, type, readonly::VARCHAR FROM duckdb_databases() WHERE NOT internal ORDER BY 1",
         )?;
         let databases: Vec<(String, String, bool)> = rows
-            .into_iter()
-            .filter_map(|row| match <[Option<String>; 3]>::try_from(row) {
+            .iter()
+            .filter_map(|row| match <[Option<String>; 3]>::try_from(row.clone()) {
                 Ok([Some(name), Some(kind), readonly]) => Some((name, kind, readonly.as_deref() == Some("true"))),
                 _ => None,
             })
             .collect();
         let wanted = match lake.or(database) {
             Some(name) => name.to_string(),
-            None => session.value("SELECT current_database()")?.unwrap_or_default(),
+            None => session.catalog_value("SELECT current_database()")?.unwrap_or_default(),
         };
         let known = || {
             let of_kind = databases.iter().filter(|(_, kind, _)| (kind == "ducklake") == lake.is_some());
@@ -128,6 +128,23 @@ impl Target {
         maniac_host::columns(session, &self.catalog, &self.schema, table)
     }
 
+    /// Returns the names and the types of a table's or view's columns, as DESCRIBE prints them. A
+    /// native table with ordinary types needs no statement.
+    ///
+    /// # Errors
+    /// Fails if the table is missing or unreadable.
+    pub fn describe(&self, session: &Session, table: &str) -> Result<Vec<(String, String)>> {
+        let known = || {
+            let columns = self.columns(session, table)?.into_iter();
+            columns.map(|(name, data_type)| Some((name, data_type?.to_string()))).collect::<Option<Vec<_>>>()
+        };
+        if let Some(columns) = (!self.lake).then(known).flatten() {
+            return Ok(columns);
+        }
+        let rows = session.query(&sql!("DESCRIBE {}", self.table(table)))?;
+        Ok(rows.into_iter().filter_map(|row| Some((row.first()?.clone()?, row.get(1)?.clone()?))).collect())
+    }
+
     /// Returns the name by which a view definition should refer to a table.
     ///
     /// The database is omitted, because its file may later be attached under another name, unless
@@ -165,7 +182,7 @@ impl Target {
     /// Fails if DuckDB rejects a statement.
     pub fn file(&self, session: &Session) -> Result<Option<String>> {
         let name = literal(&self.catalog);
-        let path = session.value(&sql!("SELECT path FROM duckdb_databases() WHERE database_name = {name}"))?;
+        let path = session.catalog_value(&sql!("SELECT path FROM duckdb_databases() WHERE database_name = {name}"))?;
         Ok(path.map(|path| path.strip_prefix("duckdb:").unwrap_or(&path).to_owned()))
     }
 

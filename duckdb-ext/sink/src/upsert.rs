@@ -225,10 +225,9 @@ pub fn drifted_tables(session: &Session, target: &Target, tables: &Tables) -> Re
     /// Beyond this, a query per table may cost more than listing the columns of all mirrors.
     const MAX_DESCRIBED_TABLES: usize = 100;
     let is_described = |table: &Arc<MirrorTable>| {
-        session.query(&sql!("DESCRIBE {}", target.table(&table.name))).is_ok_and(|rows| {
-            let (visible, found) =
-                (table.output_columns(), rows.iter().map(|row| (row[0].as_deref(), row[1].as_deref())));
-            found.eq(visible.iter().map(|(name, data_type)| (Some(*name), Some(data_type.as_str()))))
+        target.describe(session, &table.name).is_ok_and(|found| {
+            let found = found.iter().map(|(name, data_type)| (name.as_str(), data_type.as_str()));
+            found.eq(table.output_columns().iter().map(|(name, data_type)| (*name, data_type.as_str())))
         })
     };
     if !target.lake && tables.len() <= MAX_DESCRIBED_TABLES && tables.iter().all(is_described) {

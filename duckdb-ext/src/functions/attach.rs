@@ -14,7 +14,7 @@ use super::shared_resources::SharedResources;
 use super::{iceberg, limits, tier_rules};
 use crate::instance::Instance;
 use maniac_follow::{FileFollower, default_store, is_plain_file};
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows, Session};
+use maniac_host::{Args, CatalogCache, Field, Function, Kind, Parameter, Rows, Session};
 use maniac_mirror::{BatchOptions, CopyProgress, Mirror, MirrorOptions, RouteServer, TierRole};
 use maniac_model::config::Document;
 use maniac_model::config::stored_config_error;
@@ -91,7 +91,12 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 }
 
 /// Attaches a mirror. It gets a thread and a connection of its own, unless it is a tenant.
-pub fn attach_with(instance: &Arc<Instance>, args: &Args, shared: Option<&SharedResources>) -> Result<Rows> {
+pub fn attach_with(
+    instance: &Arc<Instance>,
+    args: &Args,
+    tenant: Option<(&SharedResources, &CatalogCache)>,
+) -> Result<Rows> {
+    let shared = tenant.map(|(shared, _)| shared);
     args.text("config")
         .filter(|given| Document::is_path(given))
         .map_or(Ok(()), |path| access::check(instance, &path))?;
@@ -118,7 +123,9 @@ pub fn attach_with(instance: &Arc<Instance>, args: &Args, shared: Option<&Shared
     if schema.is_empty() {
         return Err(Error::input(format!("{location} gives no name for the mirror: choose one with schema := '...'")));
     }
-    let session = instance.sessions.lease()?;
+    let mut session = instance.sessions.lease()?;
+    // Another process may change the catalog of a lake at any time.
+    session.set_catalog_cache(tenant.filter(|(shared, _)| !shared.target.lake).map(|(_, cache)| cache.clone()));
     let unresolved = match args.text("lake").or_else(|| args.text("database")) {
         Some(lake) => instance.catalogs.watch_unresolved(&instance.sessions, &session, &lake)?,
         None => None,

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use maniac_host::sessions::MIRROR_LIMIT;
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_host::{Args, CatalogCache, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::{CombinedViews, Scan, TenantHost, TenantSet};
 use maniac_mirror::{Mirror, WorkerPool};
 use maniac_model::config::Document;
@@ -169,11 +169,12 @@ impl TenantHost for Host {
         self.listing.list()
     }
 
-    fn attach(&self, tenant: &TenantAddress, name: &str, resync: bool) -> Result<Arc<Mirror>> {
+    fn attach(&self, tenant: &TenantAddress, name: &str, resync: bool, cache: &CatalogCache) -> Result<Arc<Mirror>> {
         *self.attaching.lock() = Some(name.to_owned());
         let instance = self.instance.upgrade().filter(|_| !self.is_closed.load(Ordering::SeqCst));
         let attached = instance.ok_or_else(|| Error::input("the tenants have been detached")).and_then(|instance| {
-            attach::attach_with(&instance, &self.arguments(tenant, name, resync)?, Some(&self.resources)).map(drop)?;
+            attach::attach_with(&instance, &self.arguments(tenant, name, resync)?, Some((&self.resources, cache)))
+                .map(drop)?;
             instance.mirror(name)
         });
         *self.attaching.lock() = None;

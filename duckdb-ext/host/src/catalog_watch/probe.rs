@@ -11,8 +11,9 @@ use maniac_model::error::Result;
 use maniac_model::sql::{literal, sql};
 
 use crate::calls;
+use crate::catalog_cache::TextRow;
 use crate::exit::busy;
-use crate::session::{Session, TextRow};
+use crate::session::Session;
 use crate::sessions::Sessions;
 
 /// The most statements that a probe binds in order to be seen waiting for the server.

@@ -19,6 +19,8 @@ use crate::apply::transaction::in_transaction;
 
 /// The prefix of a translated view's comment.
 const MARK: &str = "view of the source: ";
+/// The prefix of an alias's comment, before the name of its mirror.
+const ALIAS_MARK: &str = "table of the mirror ";
 
 /// The status of a view of the source, or of an alias that could not be created.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,27 +46,23 @@ pub struct SourceViews {
 impl SourceViews {
     /// Finds the views that an earlier applier has created. The query reads all attached databases.
     pub fn find(session: &Session, target: &Target) -> Result<SourceViews> {
-        let rows = session.query(&sql!(
-            "SELECT view_name, substr(comment, {}) FROM duckdb_views() WHERE lower(database_name) = lower({}) \
-             AND lower(schema_name) = lower({}) AND starts_with(comment, '{MARK}')",
-            MARK.len() + 1,
-            literal(&target.catalog),
-            literal(&target.schema)
+        // The query visits every table, so it is written to be shared by all tenants.
+        let rows = session.catalog_query(&sql!(
+            "SELECT schema_name, view_name, comment FROM duckdb_views() WHERE lower(database_name) = lower({}) \
+             AND (starts_with(comment, '{MARK}') OR starts_with(comment, '{ALIAS_MARK}'))",
+            literal(&target.catalog)
         ))?;
-        let created = rows.into_iter().filter_map(|row| match <[Option<String>; 2]>::try_from(row) {
-            Ok([Some(name), Some(sql)]) => Some((name.to_ascii_lowercase(), (name, sql))),
-            _ => None,
-        });
-        let aliases = session.query(&sql!(
-            "SELECT schema_name, view_name FROM duckdb_views() WHERE lower(database_name) = lower({}) AND comment = {}",
-            literal(&target.catalog),
-            alias_mark(target)
-        ))?;
-        let aliases = aliases.into_iter().filter_map(|row| {
-            let [schema, name] = <[Option<String>; 2]>::try_from(row).ok()?;
-            Some((schema?.to_ascii_lowercase(), name?))
-        });
-        Ok(SourceViews { created: created.collect(), aliases: aliases.collect(), ..SourceViews::default() })
+        let mut views = SourceViews::default();
+        for row in rows.iter() {
+            let [Some(schema), Some(name), Some(comment)] = row.as_slice() else { continue };
+            if comment.strip_prefix(ALIAS_MARK) == Some(target.schema.as_str()) {
+                views.aliases.insert((schema.to_ascii_lowercase(), name.clone()));
+            } else if let Some(sql) = comment.strip_prefix(MARK).filter(|_| schema.eq_ignore_ascii_case(&target.schema))
+            {
+                views.created.insert(name.to_ascii_lowercase(), (name.clone(), sql.to_owned()));
+            }
+        }
+        Ok(views)
     }
 
     pub fn list(&self) -> Vec<SourceView> {
@@ -241,7 +239,7 @@ fn alias_of(target: &Target, mapping: &Mapping, name: &str) -> Option<(String, S
 
 /// Returns the comment of an alias as a literal.
 fn alias_mark(target: &Target) -> Sql {
-    literal(&format!("table of the mirror {}", target.schema))
+    literal(&format!("{ALIAS_MARK}{}", target.schema))
 }
 
 fn drop_statement(target: &Target, name: &str) -> Sql {

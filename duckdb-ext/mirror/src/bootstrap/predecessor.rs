@@ -81,7 +81,7 @@ impl Predecessor {
             _ => true,
         };
         match session
-            .with_lakes_paused(|session| session.query(&others).map(|rows| rows.iter().any(may_have_mirror)))?
+            .with_lakes_paused(|session| session.catalog_query(&others).map(|rows| rows.iter().any(may_have_mirror)))?
         {
             true => session.with_writers_paused(|session| Predecessor::search(session, target, of)),
             false => Ok(None),

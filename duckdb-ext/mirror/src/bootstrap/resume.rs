@@ -61,10 +61,12 @@ pub fn resume(
     if resync {
         return reload::start_over(applier, common, progress);
     }
-    // The previous owner may have advanced the mirror until it was fenced.
-    match applier.reread_state() {
-        Err(Error::Expired(_)) => return reload::start_over(applier, None, progress),
-        outcome => outcome?,
+    // In a lake, another process may have advanced the mirror until it was fenced.
+    if applier.sink().target().has_lake {
+        match applier.reread_state() {
+            Err(Error::Expired(_)) => return reload::start_over(applier, None, progress),
+            outcome => outcome?,
+        }
     }
     salvage::drop_derived_tables(applier, &found.missing)?;
     let cx = applier.context();

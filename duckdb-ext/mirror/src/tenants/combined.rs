@@ -201,10 +201,7 @@ fn read_tables(session: &Session, target: &Target) -> Result<Vec<Table>> {
         state::read_tables(session, target)?.iter().map(|table| table.name.clone()).collect();
     let mapper = Mapper::read(session, target)?.unwrap_or_default();
     names.extend(mapper.stopped().values().filter_map(|stopped| stopped.table.clone()));
-    let describe = |name: String| {
-        let rows = session.query(&sql!("DESCRIBE {}", target.table(&name)))?;
-        let columns = rows.into_iter().filter_map(|row| Some((row.first()?.clone()?, row.get(1)?.clone()?)));
-        Ok(Table { name, columns: columns.collect() })
-    };
-    names.into_iter().filter(|name| session.bind(&sql!("FROM {}", target.table(name))).is_ok()).map(describe).collect()
+    let describe = |name: String| Ok(Table { columns: target.describe(session, &name)?, name });
+    let is_readable = |name: &String| exists(name) || session.bind(&sql!("FROM {}", target.table(name))).is_ok();
+    names.into_iter().filter(is_readable).map(describe).collect()
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
 use maniac_disk::threads;
-use maniac_host::busy;
+use maniac_host::{CatalogCache, busy};
 use maniac_model::backoff::Backoff;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::TenantAddress;
@@ -34,10 +34,11 @@ pub trait TenantHost: Send + Sync {
     fn list(&self) -> Result<Vec<TenantAddress>>;
 
     /// Attaches a tenant as the mirror `name`. `resync` replaces a running mirror, and reloads it.
+    /// The attaches of one scan share `cache`.
     ///
     /// # Errors
     /// Fails as `maniac_attach` does.
-    fn attach(&self, tenant: &TenantAddress, name: &str, resync: bool) -> Result<Arc<Mirror>>;
+    fn attach(&self, tenant: &TenantAddress, name: &str, resync: bool, cache: &CatalogCache) -> Result<Arc<Mirror>>;
 
     /// Stops a mirror and releases its name.
     fn detach(&self, mirror: &Arc<Mirror>);
@@ -221,13 +222,13 @@ impl TenantSet {
         // A failure may take seconds, and must not delay the new tenants.
         let has_failed = |tenant: &Tenant| matches!(tenant.mirror, TenantMirror::Failed(..));
         due.sort_by_key(|tenant| (has_failed(tenant), tenant.attempt));
-        let start = Instant::now();
+        let (start, cache) = (Instant::now(), CatalogCache::default());
         let is_in_time = |tenant: &&Tenant| match scan {
             Scan::Background => !has_failed(tenant) || start.elapsed() < SCAN_INTERVAL,
             Scan::Complete => true,
             Scan::Until(deadline) => Instant::now() < deadline,
         };
-        due.iter().take_while(is_in_time).for_each(|tenant| drop(self.attach(tenant, false)));
+        due.iter().take_while(is_in_time).for_each(|tenant| drop(self.attach(tenant, false, &cache)));
         Ok(())
     }
 
@@ -254,7 +255,7 @@ impl TenantSet {
                 && let report = mirror.report()
                 && (report.state == State::Detached || report.has_given_up())
             {
-                drop(self.attach(&tenant, false));
+                drop(self.attach(&tenant, false, &CatalogCache::default()));
             }
         }
     }
@@ -264,14 +265,14 @@ impl TenantSet {
         let find = || self.tenants().into_iter().find(|tenant| tenant.mirror_name.eq_ignore_ascii_case(mirror_name));
         find()?;
         let _scanning = self.scanning.lock();
-        Some(self.attach(&find()?, true))
+        Some(self.attach(&find()?, true, &CatalogCache::default()))
     }
 
     /// The caller holds `scanning`.
-    fn attach(&self, tenant: &Tenant, resync: bool) -> Result<Arc<Mirror>> {
+    fn attach(&self, tenant: &Tenant, resync: bool, cache: &CatalogCache) -> Result<Arc<Mirror>> {
         let name = &tenant.address.name;
         let attached =
-            self.check_name(name).and_then(|()| self.host.attach(&tenant.address, &tenant.mirror_name, resync));
+            self.check_name(name).and_then(|()| self.host.attach(&tenant.address, &tenant.mirror_name, resync, cache));
         let inner = &mut *self.inner.lock();
         inner.changes += 1;
         let Some(tenant) = inner.tenants.get_mut(name) else { return attached };

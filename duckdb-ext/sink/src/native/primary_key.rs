@@ -36,6 +36,9 @@ const KEYS_PER_LIST: u64 = 100;
 /// Planning a statement costs as much as scanning this many keys.
 const ROWS_PER_PLAN: u64 = 50_000;
 
+/// The index of the column `key` in the result of DESCRIBE.
+const DESCRIBE_KEY: usize = 3;
+
 /// Tracks which native tables still lack their primary key.
 #[derive(Clone, Debug)]
 pub struct PrimaryKeys {
@@ -77,10 +80,10 @@ impl PrimaryKeys {
             let name = target.table(&table.name);
             // pragma_table_info is unsuitable, because it loses quotes within a name. A dropped
             // table is ignored here and detected when it is next written.
-            let rows = session.value(&sql!(
-                "SELECT count(*)::VARCHAR FROM {name} WHERE NOT (SELECT bool_or(key IS NOT DISTINCT FROM 'PRI') \
-                 FROM (DESCRIBE {name}))"
-            ));
+            let rows = session.query(&sql!("DESCRIBE {name}")).and_then(|columns| {
+                let has_key = columns.iter().any(|column| column[DESCRIBE_KEY].as_deref() == Some("PRI"));
+                if has_key { Ok(None) } else { session.value(&sql!("SELECT count(*)::VARCHAR FROM {name}")) }
+            });
             let rows = rows.unwrap_or_else(|error| {
                 tracing::debug!(table = table.name, kind = ?error.kind(), "could not check for a primary key");
                 None

@@ -19,7 +19,7 @@ impl Triggers {
     pub fn new(session: &Session) -> Triggers {
         Triggers {
             are_supported: !session
-                .value("SELECT version()")
+                .catalog_value("SELECT version()")
                 .is_ok_and(|version| version.is_some_and(|version| version.starts_with("v1."))),
             suspended: Vec::new(),
         }
