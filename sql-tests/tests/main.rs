@@ -24,6 +24,7 @@ mod cluster_faults;
 mod cluster_mirrors;
 mod cluster_mistakes;
 mod cluster_operations;
+mod cluster_partitions;
 mod cluster_recovery;
 mod cluster_synchronous;
 mod cluster_truncations;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::PageSource;
-use maniac_store::{QueueTicket, Snapshot, Transaction, WriteLock};
+use maniac_store::{LeaseAttempt, QueueTicket, Snapshot, Transaction, WriteLock};
 
 use crate::error::ConnectionError;
 use crate::group::{Member, SharedMember};
@@ -62,6 +62,8 @@ pub(crate) struct Reading {
     lock: Option<WriteLock>,
     /// True if the last request was for the write lock, and failed as busy.
     refused: bool,
+    /// How long a node of a cluster has waited for the snapshot.
+    waited: Duration,
 }
 
 /// RESERVED or above, and nothing written.
@@ -167,16 +169,19 @@ impl State {
             State::Broken => return (self, Err(ConnectionError::Broken)),
             other => return (other, Ok(())),
         };
-        match pin(&mut lock, view) {
-            Ok(snapshot) => (State::Reading(Reading { snapshot, lock, refused: false }), Ok(())),
+        let started = view.store().is_replica().then(|| view.store().disk().monotonic_ns());
+        let pinned = pin(&mut lock, view);
+        let waited = Duration::from_nanos(started.map_or(0, |started| view.store().disk().monotonic_ns() - started));
+        match pinned {
+            Ok(snapshot) => (State::Reading(Reading { snapshot, lock, refused: false, waited }), Ok(())),
             Err(error) => (State::Unlocked(lock), Err(error)),
         }
     }
 
     /// Moves from SHARED to RESERVED, if the snapshot is still the head of the branch.
     pub fn reserve(self) -> Step {
-        let State::Reading(Reading { snapshot, mut lock, .. }) = self else { return (self, Ok(())) };
-        match reserve(&snapshot, &mut lock) {
+        let State::Reading(Reading { snapshot, mut lock, waited, .. }) = self else { return (self, Ok(())) };
+        match reserve(&snapshot, &mut lock, waited) {
             Ok(lock) => {
                 let write_state =
                     WriteState { level: Level::Reserved, registration: None, committed: false, shortened: None };
@@ -184,7 +189,7 @@ impl State {
             }
             Err(error) => {
                 let refused = error.is_busy();
-                (State::Reading(Reading { snapshot, lock, refused }), Err(error))
+                (State::Reading(Reading { snapshot, lock, refused, waited }), Err(error))
             }
         }
     }
@@ -210,7 +215,7 @@ impl State {
     /// Downgrades to SHARED: discards uncommitted writes and releases the write lock.
     pub fn stop_writing(self) -> State {
         let (snapshot, mut lock, refused) = match self.withdraw() {
-            State::Reading(Reading { snapshot, lock, refused }) => (snapshot, lock, refused),
+            State::Reading(Reading { snapshot, lock, refused, .. }) => (snapshot, lock, refused),
             State::Reserved(Reserved { snapshot, lock, .. }) => (snapshot, Some(lock), false),
             State::Writing(Writing { transaction, lock, .. }) => (transaction.base().clone(), Some(lock), false),
             other => return other,
@@ -218,7 +223,7 @@ impl State {
         if let Some(lock) = &mut lock {
             lock.release();
         }
-        let state = State::Reading(Reading { snapshot, lock, refused });
+        let state = State::Reading(Reading { snapshot, lock, refused, waited: Duration::ZERO });
         // A failure is harmless, because nothing was committed on top of the lost version.
         let _ = state.await_reads_published(ROLLBACK_TIMEOUT);
         state
@@ -248,7 +253,7 @@ fn pin(lock: &mut Option<WriteLock>, view: &mut View) -> Result<Snapshot, Connec
     {
         // The transaction may be read-only, so errors are reported only when it requests the write
         // lock.
-        if lock.extend_to_cluster(Some(left)).unwrap_or(false) {
+        if lock.extend_to_cluster(LeaseAttempt::InsteadOfSleep(left)).unwrap_or(false) {
             let snapshot = view.store().appender().snapshot_to_write(view.branch()).inspect_err(|_| lock.release())?;
             if has_committed_schema(&snapshot, view, left) {
                 return Ok(snapshot);
@@ -269,7 +274,7 @@ fn has_committed_schema(snapshot: &Snapshot, view: &mut View, timeout: Duration)
 }
 
 /// Takes the branch's lock, unless the snapshot is no longer its head.
-fn reserve(snapshot: &Snapshot, kept: &mut Option<WriteLock>) -> Result<WriteLock, ConnectionError> {
+fn reserve(snapshot: &Snapshot, kept: &mut Option<WriteLock>, waited: Duration) -> Result<WriteLock, ConnectionError> {
     let (store, branch) = (snapshot.store(), snapshot.branch());
     let mut lock = match kept.take() {
         Some(lock) => lock,
@@ -279,7 +284,7 @@ fn reserve(snapshot: &Snapshot, kept: &mut Option<WriteLock>) -> Result<WriteLoc
         if lock.is_held() {
             return Ok(());
         }
-        if !lock.try_acquire()? || !lock.extend_to_cluster(None)? {
+        if !lock.try_acquire()? || !lock.extend_to_cluster(LeaseAttempt::AfterSnapshot(waited))? {
             return Err(ConnectionError::Busy);
         }
         let Some(head) = store.appender().conflicting_head(snapshot)? else { return Ok(()) };

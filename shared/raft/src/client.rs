@@ -183,7 +183,7 @@ impl Cluster for Client {
         store: &Arc<Store>,
         branch: BranchId,
         busy_timeout: Duration,
-        again: bool,
+        waited: Duration,
     ) -> Result<Option<Lease>, StoreError> {
         let started = Instant::now();
         let granted = loop {
@@ -201,7 +201,7 @@ impl Cluster for Client {
             }
             // Wait for a leader. Without leases, writers on several nodes would all start from the
             // same version after an election and conflict.
-            let left = if again { busy_timeout } else { timeout(store) }.saturating_sub(started.elapsed());
+            let left = timeout(store).saturating_sub(waited).max(busy_timeout).saturating_sub(started.elapsed());
             match CommitError::from(status) {
                 CommitError { is_final: true, reason, .. } => return Err(CommitError::rejected(reason).into()),
                 _ if !left.is_zero() => std::thread::sleep(left.min(RETRY_DELAY)),

@@ -40,7 +40,7 @@ use crate::storage::worker::WorkerThread;
 use crate::transport::socket;
 use crate::transport::{
     BatchPacer, ChangeKind, ChangeRequest, CommitError, KEEPALIVE_INTERVAL, MemberState, NO_LEADER, Network,
-    PEER_TIMEOUT, Peers, Proposer, Raft, Service, replicate_bucket_setting, unavailable,
+    PEER_TIMEOUT, Peers, Proposer, Raft, Reachability, Service, replicate_bucket_setting, unavailable,
 };
 
 /// The node's runtime has one thread: a commit passes through a dozen tasks, and waking another
@@ -104,6 +104,14 @@ fn has_responded(node: &MemberState, since: Instant) -> bool {
 /// Applies a change that another process has requested.
 fn apply_change(store: &Store, change: &ChangeRequest) -> Result<(), StoreError> {
     running(store).ok_or_else(|| cluster_error("the node is stopping"))?.apply(change, &|| running(store).is_some())
+}
+
+/// Transfers the leadership on a blocking thread of the current runtime.
+fn transfer_in_background(store: Arc<Store>, to: u64) {
+    let change = ChangeRequest { kind: ChangeKind::TransferLeader.into(), node: to, address: String::new() };
+    drop(tokio::task::spawn_blocking(move || {
+        apply_change(&store, &change).inspect_err(|error| tracing::warn!(%error, "the transfer is not confirmed"))
+    }));
 }
 
 /// Creates a cluster whose only node is this store, and runs the node like [`start`].
@@ -233,14 +241,16 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
     let settings = Arc::new(settings.validate().map_err(cluster_error)?);
     let (watchers, maintained) = (node.appender.watchers.clone(), node.clone());
     let pace = Arc::new(BatchPacer::default());
-    let network = Network { node: node.clone(), peers: peers.clone(), pace: pace.clone() };
+    let reachability = Arc::new(Reachability::new(Duration::from_millis(settings.election_timeout_max)));
+    let network =
+        Network { reachability: reachability.clone(), node: node.clone(), peers: peers.clone(), pace: pace.clone() };
     let begin = async move {
         let (log, machine) = (LogStore::new(node.clone())?, StateMachine::new(node.clone()));
         let (listener, socket) = socket::listen(&**node.log().disk(), node.store.path())?;
         let raft = Raft::new(id, settings, network, log, machine).await.map_err(io::Error::other)?;
         seek_reelection(&node, &raft).await.map_err(io::Error::other)?;
         drop(tokio::spawn(replicate_bucket_setting(raft.clone(), node.store.clone(), peers.clone())));
-        let proposer = Proposer::new(id, node.clone(), raft.clone(), peers);
+        let proposer = Proposer::new(id, node.clone(), raft.clone(), peers, reachability);
         let service = Service::new(id, node, raft.clone(), proposer.clone(), pace, apply_change);
         let mut server = Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
@@ -275,6 +285,8 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
     RUNNING.lock().push(member.clone());
     tracing::info!(node = id, %listen, store = %store.path().display(), "node started");
     drop(member.handle.spawn(run_maintenance(member.raft.clone(), maintained, config.catch_up_bytes())));
+    let store = store.clone();
+    drop(member.handle.spawn(member.proposer.clone().probe_links(move |to| transfer_in_background(store.clone(), to))));
     drop(member.handle.spawn(restart_on_failure(member.raft.clone(), Arc::downgrade(&member))));
     Ok(())
 }

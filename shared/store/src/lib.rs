@@ -72,6 +72,7 @@ pub use cluster_node::{BaseState, ClusterNode, Stages};
 pub use commit::appender::Appender;
 pub use commit::encode::{Commit, Payload};
 pub use commit::id::{CommitId, PendingCommit};
+pub use commit::lease_wait::LeaseAttempt;
 pub use commit::spill::SpillFile;
 pub use commit::transaction::Transaction;
 pub use commit::write_lock::{WRITERS_PER_ROUND, WriteLock};

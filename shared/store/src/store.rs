@@ -70,13 +70,14 @@ pub trait Cluster: Any + Send + Sync {
     /// Leases only reduce conflicts. Safety comes from refusing transactions with a stale base.
     ///
     /// # Errors
-    /// `NoLeader` after the commit timeout, or after `timeout` if the caller is asking `again`.
+    /// `NoLeader` once both `timeout` and the commit timeout have passed. The time that the caller
+    /// has already `waited` counts towards the latter.
     fn lease(
         &self,
         store: &Arc<Store>,
         branch: BranchId,
         timeout: Duration,
-        again: bool,
+        waited: Duration,
     ) -> Result<Option<Lease>, StoreError>;
 
     /// Returns true if this process runs a node that believes it is the leader.

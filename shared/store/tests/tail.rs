@@ -39,7 +39,7 @@ impl Cluster for Leader {
         Duration::ZERO
     }
 
-    fn lease(&self, _: &Arc<Store>, _: BranchId, _: Duration, _: bool) -> Result<Option<Lease>, StoreError> {
+    fn lease(&self, _: &Arc<Store>, _: BranchId, _: Duration, _: Duration) -> Result<Option<Lease>, StoreError> {
         Ok(Some(Box::new(())))
     }
 

@@ -20,7 +20,8 @@ use super::pace::BatchPacer;
 use super::peer::{Peer, Peers};
 use super::pipeline::Pipeline;
 use super::proto::{self, Empty, SnapshotHeader, TransferRequest};
-use super::{Config, snapshot};
+use super::reachability::Reachability;
+use super::{Config, NO_QUORUM, snapshot};
 use crate::config::is_local;
 use crate::membership::Address;
 use crate::node::Node;
@@ -31,6 +32,7 @@ type Answers<'s> = BoxStream<'s, Result<AppendResult<Config>, RPCError<Config>>>
 pub struct Network {
     pub node: Arc<Node>,
     pub peers: Peers,
+    pub reachability: Arc<Reachability>,
     pub pace: Arc<BatchPacer>,
 }
 
@@ -40,6 +42,7 @@ pub struct Link {
     to: u64,
     peer: Result<Peer, Status>,
     pace: Arc<BatchPacer>,
+    reachability: Arc<Reachability>,
     is_remote: bool,
     pipeline: Option<Pipeline>,
 }
@@ -53,6 +56,7 @@ impl RaftNetworkFactory<Config> for Network {
             to,
             pace: self.pace.clone(),
             peer: self.peers.at(to, &address.0),
+            reachability: self.reachability.clone(),
             is_remote: !is_local(&address.0),
             pipeline: None,
         }
@@ -95,6 +99,9 @@ impl RaftNetworkV2<Config> for Link {
         S: Stream<Item = AppendEntriesRequest<Config>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
+            if self.reachability.is_isolated() {
+                return Err(failed(self.to, &Status::unavailable(NO_QUORUM)));
+            }
             if !self.pipeline.as_ref().is_some_and(Pipeline::is_idle) {
                 let peer = self.peer()?.clone();
                 self.pipeline =

@@ -19,6 +19,7 @@ mod peer;
 mod pipeline;
 mod proposer;
 mod proto;
+mod reachability;
 mod service;
 mod snapshot;
 pub mod socket;
@@ -34,6 +35,7 @@ pub use pace::BatchPacer;
 pub use peer::{Identified, Peer, Peers, identify, unavailable};
 pub use proposer::Proposer;
 pub use proto::{ChangeKind, ChangeRequest, FeedMessage, FollowRequest, MemberState, Stage};
+pub use reachability::Reachability;
 pub use service::Service;
 
 use std::time::Duration;

@@ -21,6 +21,7 @@ use super::commit_error::{CommitError, NO_LEADER, NO_QUORUM, REFUSED, not_a_memb
 use super::election_hold::{ElectionHold, LARGE_ENTRY};
 use super::peer::{Peer, Peers, unavailable};
 use super::proto::{Empty, HeadResponse, MemberState};
+use super::reachability::Reachability;
 use crate::leader::lease::{LeaseGrant, Leases};
 use crate::leader::proposals::Proposals;
 use crate::membership::Address;
@@ -45,16 +46,18 @@ struct Shared {
     election_hold: ElectionHold,
     /// The time of the last AppendEntries request from a leader.
     last_contact: Mutex<Instant>,
+    reachability: Arc<Reachability>,
     peers: Peers,
     /// Connections to other nodes, by their ids and addresses.
     connections: Mutex<HashMap<(u64, String), Peer>>,
 }
 
 impl Proposer {
-    pub fn new(id: u64, node: Arc<Node>, raft: Raft, peers: Peers) -> Proposer {
+    pub fn new(id: u64, node: Arc<Node>, raft: Raft, peers: Peers, reachability: Arc<Reachability>) -> Proposer {
         let (store, proposals) = (node.store.clone(), Proposals::new(node.clone(), raft.clone()));
         let (leases, last_contact, connections) = (Leases::default(), Mutex::new(Instant::now()), Mutex::default());
         Proposer(Arc::new(Shared {
+            reachability,
             id,
             store,
             node,
@@ -159,6 +162,19 @@ impl Proposer {
         *self.0.last_contact.lock() = Instant::now();
     }
 
+    /// Probes the links to the other nodes until this one stops. See `Reachability::probe`.
+    pub async fn probe_links(self, transfer: impl Fn(u64)) {
+        self.0.reachability.probe(&self.0.peers, || self.nodes(), transfer).await;
+    }
+
+    /// Returns true if this leader's heartbeats reach a quorum, but not node `id`. That node cannot
+    /// complete a commit, and would only keep the lease from the others.
+    pub fn has_lost_contact_with(&self, id: u64) -> bool {
+        self.nodes().iter().any(|node| node.id == id && !self.0.reachability.is_live(node))
+            && self.0.proposals.has_quorum()
+            && !self.0.election_hold.is_active()
+    }
+
     /// Returns true if this node is the leader and node `id` is not a member.
     pub fn is_non_member(&self, id: u64) -> bool {
         let metrics = self.0.raft.metrics();
@@ -236,6 +252,9 @@ impl Proposer {
             Some((leader, _)) if leader == self.0.id && !self.0.proposals.has_quorum() => {
                 Err(Status::unavailable(NO_QUORUM))
             }
+            Some((leader, _)) if leader == self.0.id && other.is_some_and(|id| self.has_lost_contact_with(id)) => {
+                Err(Status::unavailable("the leader cannot reach this node: check its address and its firewall"))
+            }
             Some((leader, _)) if leader == self.0.id => Ok(self
                 .0
                 .leases
@@ -247,12 +266,13 @@ impl Proposer {
                 let request = self.while_leads(leader, peer.lease(branch, Some(self.0.id), busy_timeout));
                 if self.0.last_contact.lock().elapsed()
                     < Duration::from_millis(self.0.raft.config().election_timeout_max)
+                    && !self.0.reachability.is_unreachable(leader)
                 {
                     return request.await;
                 }
                 // The leader seems to be down. Do not wait longer than SQLite's busy handler
                 // allows.
-                let silent = |_| Status::unavailable(format!("node {leader} is not responding"));
+                let silent = |_| Status::unavailable(format!("node {leader} is not responding at {address}"));
                 tokio::time::timeout(busy_timeout, request).await.map_err(silent)?
             }
             _ => Err(Status::unavailable(NO_LEADER)),
@@ -278,7 +298,9 @@ impl Proposer {
             };
             let silence = match () {
                 () if is_here => None,
-                () if metrics.current_leader == Some(*id) => Some(self.0.last_contact.lock().elapsed()),
+                () if metrics.current_leader == Some(*id) => {
+                    Some(self.0.last_contact.lock().elapsed().max(self.0.reachability.cut_off_for()))
+                }
                 () => last_contact.map(|last_contact| last_contact.elapsed()),
             };
             MemberState {
@@ -289,6 +311,7 @@ impl Proposer {
                 term: metrics.current_term,
                 version: if is_here { Some(self.0.store.head().0) } else { matched.map(|matched| matched.index + 1) },
                 silent_ms: silence.map(|silence| silence.as_millis() as u64),
+                is_unreachable: self.0.reachability.is_unreachable(*id),
             }
         };
         membership.nodes().map(state).collect()

@@ -291,8 +291,12 @@ pub struct MemberState {
     #[prost(uint64, optional, tag = "6")]
     pub version: ::core::option::Option<u64>,
     /// The time since the last message of the member. A follower knows only that of its leader.
+    /// If the follower has been unable to write through its leader for longer, it is that time.
     #[prost(uint64, optional, tag = "7")]
     pub silent_ms: ::core::option::Option<u64>,
+    /// The member has not answered the last probe of the responding node.
+    #[prost(bool, tag = "8")]
+    pub is_unreachable: bool,
 }
 /// The members of the cluster, ordered by id.
 #[derive(Clone, PartialEq, ::prost::Message)]

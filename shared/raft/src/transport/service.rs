@@ -36,7 +36,7 @@ use super::proto::{
     FollowRequest, Fragment, HasRequest, HeadRequest, HeadResponse, Identity, LeaseRequest, MemberStates, PackList,
     ProposeRequest, SnapshotPiece, Stage, TransferRequest, VoteRequest, VoteResponse,
 };
-use super::{Config, MAX_MESSAGE, PROTOCOL, Raft, header, snapshot};
+use super::{Config, KEEPALIVE_INTERVAL, MAX_MESSAGE, PROTOCOL, Raft, header, snapshot};
 use crate::election;
 use crate::node::Node;
 use crate::runtime::blocking_if_large;
@@ -385,7 +385,8 @@ impl Handler {
         let _ = sender.send(decided).await;
     }
 
-    /// Acquires a lease and holds it until the client closes the stream.
+    /// Acquires a lease and holds it until the client closes the stream, or stops answering
+    /// heartbeats.
     async fn serve_lease(
         self: Arc<Self>,
         LeaseRequest { branch, node, timeout_ms }: LeaseRequest,
@@ -395,7 +396,8 @@ impl Handler {
             Ok(None) => (),
             Ok(Some(granted)) => {
                 if sender.try_send(Ok(HeadResponse { version: granted.written.0 })).is_ok() {
-                    sender.closed().await;
+                    let is_lost = || node.is_some_and(|node| self.proposer.has_lost_contact_with(node));
+                    while tokio::time::timeout(KEEPALIVE_INTERVAL, sender.closed()).await.is_err() && !is_lost() {}
                 }
                 drop(granted.lease);
             }

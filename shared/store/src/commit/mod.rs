@@ -6,6 +6,7 @@ pub mod clock;
 pub mod cluster_appender;
 pub mod encode;
 pub mod id;
+pub mod lease_wait;
 pub mod pending;
 pub mod request;
 pub mod spill;

@@ -9,16 +9,12 @@ use maniac_log::{LockFile, LogError};
 
 use crate::commit::appender::Appender;
 use crate::commit::id::PendingCommit;
+use crate::commit::lease_wait::{LeaseAttempt, LeaseWait};
 use crate::commit::write_queue::{QueueTicket, Refusals, has_waiters, wake_next};
 use crate::error::StoreError;
 use crate::lock::{pending, writer};
 use crate::snapshot::Snapshot;
 use crate::store::{Lease, Store};
-
-/// The minimum wait for another node's lease, whose release may already be in transit. A retry
-/// within this time does not wait again: it comes from SQLite's busy handler, which sleeps 100 ms
-/// at most.
-const GRACE: Duration = Duration::from_millis(200);
 
 /// The number of commits to batch into one replication round. Further writers prepare theirs while
 /// that round is in flight.
@@ -38,9 +34,9 @@ pub struct WriteLock {
     ticket: Arc<QueueTicket>,
     /// The failed attempts that preceded the last acquisition.
     refusals: Option<Refusals>,
-    /// The cluster-wide lease. `refused_at` is the time of the last request for it, if that failed.
+    /// The cluster-wide lease.
     lease: Cell<Option<Lease>>,
-    refused_at: Option<Duration>,
+    lease_wait: LeaseWait,
 }
 
 impl WriteLock {
@@ -61,7 +57,7 @@ impl WriteLock {
             ticket,
             refusals: None,
             lease: Cell::default(),
-            refused_at: None,
+            lease_wait: LeaseWait::default(),
         })
     }
 
@@ -89,24 +85,22 @@ impl WriteLock {
         }
         if !self.held.get() {
             self.ticket.refused();
+            self.lease_wait.refused_locally(Duration::from_nanos(self.store.disk().monotonic_ns()));
         }
         Ok(self.held.get())
     }
 
     /// Takes the cluster-wide lease while this lock is held. Returns false if another node keeps
-    /// the lease beyond `timeout` or a short grace period. Without a cluster, returns true.
+    /// the lease for longer than the attempt may last. Without a cluster, returns true.
     ///
     /// # Errors
     /// The errors of [`Cluster::lease`](crate::Cluster::lease).
-    pub fn extend_to_cluster(&mut self, timeout: Option<Duration>) -> Result<bool, StoreError> {
+    pub fn extend_to_cluster(&mut self, attempt: LeaseAttempt) -> Result<bool, StoreError> {
         let Some(cluster) = self.store.cluster().filter(|_| self.store.is_replica()) else { return Ok(true) };
         let now = || Duration::from_nanos(self.store.disk().monotonic_ns());
-        let again = self.refused_at.is_some_and(|refused_at| now() < refused_at + GRACE);
-        let min_wait = if again { Duration::ZERO } else { GRACE };
-        let lease = cluster.lease(&self.store, self.branch, timeout.unwrap_or_default().max(min_wait), again);
-        self.refused_at = matches!(lease, Ok(None) | Err(StoreError::NoLeader { .. })).then(now);
-        self.lease.set(lease?);
-        Ok(self.refused_at.is_none())
+        let request = |timeout, waited| cluster.lease(&self.store, self.branch, timeout, waited);
+        self.lease.set(self.lease_wait.attempt(attempt, now, request)?);
+        Ok(self.lease.get_mut().is_some())
     }
 
     /// Releases the lock and wakes the next writer. A forked child leaves the file lock alone,

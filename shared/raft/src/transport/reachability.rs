@@ -1,0 +1,146 @@
+//! Detects links that fail in one direction (design note 116).
+//!
+//! Raft uses only the connections that the leader opens, but a follower writes through one of its
+//! own. Each node therefore asks every other node for its view of the cluster once a second.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+
+use super::peer::Peers;
+use super::proto::MemberState;
+use super::{KEEPALIVE_INTERVAL, PEER_TIMEOUT};
+
+/// The members as each node that has answered sees them, by that node's id.
+type Views = BTreeMap<u64, Vec<MemberState>>;
+
+/// The results of a node's last round of probes.
+pub struct Reachability {
+    /// A link that has been silent for this long has failed.
+    max_silence: Duration,
+    unreachable: Mutex<BTreeSet<u64>>,
+    /// The start of the first of the consecutive rounds in which this follower could not write.
+    cut_off_at: Mutex<Option<Instant>>,
+    /// The number of consecutive rounds in which this leader has heard from no majority.
+    rounds_isolated: AtomicU64,
+}
+
+impl Reachability {
+    pub fn new(max_election_timeout: Duration) -> Reachability {
+        let max_silence = max_election_timeout.max(KEEPALIVE_INTERVAL + PEER_TIMEOUT);
+        Reachability {
+            max_silence,
+            unreachable: Mutex::default(),
+            cut_off_at: Mutex::default(),
+            rounds_isolated: AtomicU64::new(0),
+        }
+    }
+
+    pub fn is_unreachable(&self, node: u64) -> bool {
+        self.unreachable.lock().contains(&node)
+    }
+
+    /// Returns true if this leader must stop sending. Its heartbeats may still arrive, and would
+    /// prevent an election. One round proves nothing, because it may predate the leadership.
+    pub fn is_isolated(&self) -> bool {
+        self.rounds_isolated.load(Relaxed) > 1
+    }
+
+    /// Returns for how long this follower has lacked two-way contact with a leader that has a
+    /// quorum.
+    pub fn cut_off_for(&self) -> Duration {
+        self.cut_off_at.lock().map_or(Duration::ZERO, |at| at.elapsed())
+    }
+
+    /// Returns true if a member of the leader's view answers its heartbeats.
+    pub fn is_live(&self, node: &MemberState) -> bool {
+        node.is_here || node.silent_ms.is_some_and(|ms| Duration::from_millis(ms) < self.max_silence)
+    }
+
+    /// Probes the other `members` until the node stops. Calls `transfer` with a successor if this
+    /// node leads, and most voters have been unable to connect to it for a while.
+    pub async fn probe(&self, peers: &Peers, members: impl Fn() -> Vec<MemberState>, transfer: impl Fn(u64)) {
+        let (mut connections, mut rounds_unreachable) = (BTreeMap::new(), 0);
+        loop {
+            tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+            let (started, mut kept) = (Instant::now(), std::mem::take(&mut connections));
+            let probes =
+                members().into_iter().filter(|node| !node.is_here).map(|MemberState { id, address, .. }| {
+                    let peer = kept.remove(&(id, address.clone())).map_or_else(|| peers.at(id, &address), Ok);
+                    async move {
+                        let answer = match peer {
+                            Ok(peer) => peer.nodes(PEER_TIMEOUT).await.map(|view| (peer, view)),
+                            Err(status) => Err(status),
+                        };
+                        (id, address, answer)
+                    }
+                });
+            let (mut views, mut unreachable) = (Views::new(), BTreeSet::new());
+            for (node, address, answer) in join_all(probes).await {
+                match answer {
+                    Ok((peer, view)) => {
+                        connections.insert((node, address), peer);
+                        views.insert(node, view);
+                    }
+                    Err(status) => {
+                        if !self.is_unreachable(node) {
+                            tracing::warn!(node, address, error = status.message(), "cannot reach a node");
+                        }
+                        unreachable.insert(node);
+                    }
+                }
+            }
+            *self.unreachable.lock() = unreachable;
+            let own = members();
+            let leads = is_view_of_leader(&own);
+            let is_isolated = leads && !is_majority(&own, |node| self.is_live(node) || views.contains_key(&node.id));
+            self.rounds_isolated.store(if is_isolated { self.rounds_isolated.load(Relaxed) + 1 } else { 0 }, Relaxed);
+            let is_served = leads || views.values().any(|view| self.serves(view, peers.sender));
+            let cut_off_at = self.cut_off_at.lock().unwrap_or(started);
+            *self.cut_off_at.lock() = (!is_served).then_some(cut_off_at);
+            // Rounds are counted, because a leader that was frozen first receives outdated views.
+            let successor = successor(peers.sender, &own, &views).filter(|_| leads);
+            rounds_unreachable = successor.map_or(0, |_| rounds_unreachable + 1);
+            if let Some(to) = successor.filter(|_| KEEPALIVE_INTERVAL * rounds_unreachable >= self.max_silence) {
+                tracing::warn!(to, "most nodes cannot connect to this leader; transferring leadership");
+                transfer(to);
+                rounds_unreachable = 0;
+            }
+        }
+    }
+
+    /// Returns true if the view is that of a leader which hears from a quorum and from `follower`.
+    fn serves(&self, view: &[MemberState], follower: u64) -> bool {
+        is_view_of_leader(view)
+            && is_majority(view, |node| self.is_live(node))
+            && view.iter().any(|node| node.id == follower && self.is_live(node))
+    }
+}
+
+fn is_view_of_leader(view: &[MemberState]) -> bool {
+    view.iter().any(|node| node.is_here && node.role == "leader")
+}
+
+fn voters(view: &[MemberState]) -> impl Iterator<Item = &MemberState> {
+    view.iter().filter(|node| node.role != "learner")
+}
+
+fn is_majority(view: &[MemberState], counts: impl Fn(&MemberState) -> bool) -> bool {
+    2 * voters(view).filter(|node| counts(node)).count() > voters(view).count()
+}
+
+/// If the leader lacks two-way links with a majority, returns a voter that has them.
+fn successor(leader: u64, own: &[MemberState], views: &Views) -> Option<u64> {
+    let reaches = |from: u64, to: u64| match from == leader {
+        true => to == leader || views.contains_key(&to),
+        false => views.get(&from).is_some_and(|view| view.iter().any(|node| node.id == to && !node.is_unreachable)),
+    };
+    let has_majority = |id: u64| is_majority(own, |node| reaches(id, node.id) && reaches(node.id, id));
+    // An older node reports no failed link, so it is never chosen on that evidence.
+    let candidates = voters(own).filter(|node| !reaches(node.id, leader) && has_majority(node.id));
+    candidates.max_by_key(|node| node.version).map(|node| node.id).filter(|_| !has_majority(leader))
+}

@@ -1,0 +1,153 @@
+"""One-way partitions of three nodes. Arguments: the SQLite extension, and the name of a case."""
+
+import contextlib
+import json
+import os
+import pathlib
+import socket
+import sqlite3
+import subprocess
+import threading
+import time
+
+from following import MANIAC, Service, connect, fails, maniac, run_case, value
+from monitored import free_port
+from polling import eventually
+
+NODES = (1, 2, 3)
+
+
+def spawn(function, *arguments):
+    threading.Thread(target=function, args=arguments, daemon=True).start()
+
+
+class Cluster:
+    """Each node is behind a proxy, which stalls the (client, server, direction) in `blocked`."""
+
+    def __init__(self, stack, election_timeout):
+        self.blocked, self.processes, self.keys, addresses = set(), {}, 0, {}
+        maniac("sql", "1.maniac", "--create", "CREATE TABLE t(k INTEGER PRIMARY KEY)")
+        for node in NODES:
+            proxy, port = socket.create_server(("127.0.0.1", 0)), free_port()
+            addresses[node] = f"127.0.0.1:{proxy.getsockname()[1]}"
+            spawn(self.accept, proxy, node, port)
+            options = {"advertise": addresses[node], "timeout": "1 second", "election_timeout": election_timeout}
+            verb = ["create"] if node == 1 else ["start", "--join", addresses[1]]
+            service = Service("cluster", *verb, f"{node}.maniac", f"--id={node}", f"--listen=127.0.0.1:{port}", "--options", json.dumps(options))
+            stack.callback(service.kill)
+            self.processes[node] = service.process.pid
+            if node > 1:
+                eventually(lambda: maniac("cluster", "add", "1.maniac", node, addresses[node]) is not None, retried=AssertionError)
+        self.db = {node: connect(f"{node}.maniac?vfs=maniac", timeout=1) for node in NODES}
+        self.write(*NODES)
+
+    def owner(self, *ports):
+        """Returns the node that has the socket with this local and remote port."""
+        rows = [line.split() for line in pathlib.Path("/proc/net/tcp").read_text().splitlines()[1:]]
+        sockets = {f"socket:[{row[9]}]" for row in rows if tuple(int(end[-4:], 16) for end in row[1:3]) == ports}
+        for node, process in list(self.processes.items()):
+            for descriptor in pathlib.Path(f"/proc/{process}/fd").iterdir():
+                with contextlib.suppress(FileNotFoundError):
+                    if os.readlink(descriptor) in sockets:
+                        return node
+
+    def accept(self, proxy, node, port):
+        while True:
+            client, (_, client_port) = proxy.accept()
+            with contextlib.suppress(OSError):
+                sender = self.owner(client_port, proxy.getsockname()[1])
+                # The sender is unknown while it joins, and if it has closed the socket.
+                if sender is None and len(self.processes) == len(NODES):
+                    client.close()
+                    continue
+                server = socket.create_connection(("127.0.0.1", port))
+                spawn(self.forward, client, server, (sender, node, "requests"))
+                spawn(self.forward, server, client, (sender, node, "responses"))
+
+    def forward(self, source, target, link):
+        with contextlib.suppress(OSError):
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(65536):
+                while link in self.blocked:
+                    time.sleep(0.2)
+                target.sendall(data)
+        with contextlib.suppress(OSError):
+            target.shutdown(socket.SHUT_WR)
+
+    def block(self, *links, direction="requests"):
+        self.blocked = {(*link, direction) for link in links}
+
+    def write(self, *nodes):
+        for node in nodes:
+            self.keys += 1
+            eventually(lambda: self.db[node].execute("REPLACE INTO t VALUES (?)", [self.keys]), retried=sqlite3.OperationalError)
+
+    def leader(self, node):
+        return value(self.db[node], "SELECT max(node) FROM maniac_cluster WHERE role = 'leader'")
+
+    def refuses(self, node, reason=""):
+        fails(lambda: self.db[node].execute("INSERT INTO t VALUES (-1)"), "locked")
+        error = value(self.db[node], "SELECT maniac_last_error()")
+        assert "no leader with a majority answers" in error and reason in error, error
+
+    def only_healthy(self, *nodes):
+        for node in sorted(NODES, key=nodes.__contains__):
+            status = lambda: subprocess.run([MANIAC, "status", f"{node}.maniac"], capture_output=True).returncode
+            eventually(lambda: (status() == 0) == (node in nodes), interval=0.5)
+        self.write(*nodes)
+
+
+@contextlib.contextmanager
+def cluster(election_timeout="1500 ms"):
+    """Yields a cluster that node 1 leads. Afterwards, it must recover with exactly its commits."""
+    with contextlib.ExitStack() as stack:
+        nodes = Cluster(stack, election_timeout)
+        yield nodes
+        nodes.block()
+        nodes.only_healthy(*NODES)
+        for db in nodes.db.values():
+            eventually(lambda: [key for key, in db.execute("SELECT k FROM t")] == list(range(1, nodes.keys + 1)))
+
+
+def follower_cannot_connect():
+    with cluster("20 seconds") as nodes:
+        nodes.block((2, 1))
+        nodes.refuses(2)
+        nodes.only_healthy(1, 3)
+        nodes.refuses(2, "node 1 is not responding at 127.0.0.1")
+        eventually(lambda: value(nodes.db[2], "SELECT max(k) FROM t") == nodes.keys)
+
+
+def unreachable_follower():
+    with cluster() as nodes:
+        eventually(lambda: nodes.db[2].execute("BEGIN IMMEDIATE"), retried=sqlite3.OperationalError)
+        nodes.block((1, 2), (3, 2))
+        nodes.write(1, 3)
+        nodes.db[2].execute("ROLLBACK")
+        nodes.only_healthy(1, 3)
+        nodes.refuses(2)
+
+
+def unreachable_leader():
+    with cluster() as nodes:
+        nodes.block((2, 1), (3, 1))
+        nodes.only_healthy(2, 3)
+        nodes.refuses(1)
+
+
+def no_successor():
+    with cluster() as nodes:
+        nodes.block((2, 1), (3, 1), (2, 3), (3, 2))
+        nodes.only_healthy(1)
+        assert nodes.leader(1) == 1
+        nodes.refuses(3)
+
+
+def lost_responses():
+    with cluster() as nodes:
+        nodes.block((1, 2), (1, 3), direction="responses")
+        nodes.only_healthy(2, 3)
+        nodes.refuses(1)
+
+
+run_case(globals())
