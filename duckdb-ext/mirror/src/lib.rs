@@ -30,6 +30,7 @@ mod routing;
 pub mod tenants;
 pub mod tiers;
 mod time_travel;
+mod verify;
 mod worker;
 
 pub use apply::applier::Applier;
@@ -51,5 +52,6 @@ pub use report::{Report, State, report_tables};
 pub use routing::RouteServer;
 pub use tiers::lake_tier::InventoryTrigger;
 pub use time_travel::{PastQuery, PastTable};
+pub use verify::{Verified, verify};
 pub use worker::scheduler::MAX_POLL_INTERVAL;
 pub use worker::{WorkerPool, start};

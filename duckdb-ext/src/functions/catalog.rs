@@ -6,7 +6,7 @@ use maniac_history::relations::{self, FunctionInfo};
 
 use super::{
     attach, attach_all, branches, command_socket, config, control, copy, evolve, history, iceberg, maintain, map,
-    materialized_views, monitor, rows, scan, snapshot, status, tenants, tiers, time_travel, transaction, views,
+    materialized_views, monitor, rows, scan, snapshot, status, tenants, tiers, time_travel, transaction, verify, views,
 };
 use crate::instance::Instance;
 use maniac_host::{
@@ -52,6 +52,7 @@ static TABLES: &[&Function<Instance>] = &[
     &monitor::METRICS,
     &monitor::DASHBOARD,
     &maintain::MAINTAIN,
+    &verify::VERIFY,
     &iceberg::PUBLISH,
     &iceberg::SERVE,
     &tiers::FLUSH,

@@ -9,7 +9,7 @@ use maniac_mirror::{Mirror, State};
 use maniac_model::config::ViewConfig;
 use maniac_model::error::{Error, Result};
 
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Sql, sql};
 use maniac_views::{ALWAYS, Functions, MaterializedView, PlannedStep, ViewRequest};
 
 pub static VIEW: Function<Instance> = Function {
@@ -211,29 +211,14 @@ fn check(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     }
     let mut rows = Vec::new();
     for view in views.iter().filter(|view| chosen(&view.name)) {
-        // The factor moves the rounding boundaries of FLOAT away from round decimal numbers.
-        let approximate =
-            |name: &String| sql!("TRY_CAST(round({}, 9) * pi() AS FLOAT) AS {}", ident(name), ident(name));
-        let replaced = view.approximate_columns.iter().map(approximate).joined(", ");
-        let columns = if replaced.is_empty() { Sql::new("*") } else { sql!("* REPLACE ({replaced})") };
-        let stored = sql!("(SELECT {columns} FROM {})", mirror.target.table(&view.name));
-        let computed = sql!("(SELECT {columns} FROM ({}))", Sql::unchecked(view.query.as_str()));
-        // Use one statement, so that all counts see the same version.
-        let counted = |from: &Sql| sql!("(SELECT count(*) FROM {from})");
-        let counts = [
-            counted(&stored),
-            counted(&sql!("({computed} EXCEPT ALL {stored})")),
-            counted(&sql!("({stored} EXCEPT ALL {computed})")),
-        ];
-        let counts = counts.map(|count| sql!("{count}::VARCHAR")).iter().joined(" || ' ' || ");
-        let counts = text(instance, &mirror, &sql!("SELECT {counts}")).map_err(|error| {
+        let _lake = mirror.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
+        let counts = view.compare(&*instance.sessions.lease()?, &mirror.target).map_err(|error| {
             Error::with_kind(
                 error.kind(),
                 format!("cannot check view {}: {}. Check the others with view := '...'", view.name, error.summary()),
             )
         })?;
-        let counts = counts.split(' ').map(|count| Field::Integer(count.parse().unwrap_or(-1)));
-        rows.push(std::iter::once(Field::text(view.name.clone())).chain(counts).collect());
+        rows.push(std::iter::once(Field::text(view.name.clone())).chain(counts.map(Field::Integer)).collect());
     }
     Ok(Box::new(rows.into_iter().map(Ok)))
 }

@@ -35,6 +35,7 @@ mod tier_rules;
 mod tiers;
 mod time_travel;
 mod transaction;
+mod verify;
 mod views;
 
 pub use catalog::register_all;

@@ -29,3 +29,4 @@ pub use maintain::view::{ALWAYS, OLD, SHADOW, ViewRequest};
 pub use parse::functions::Functions;
 pub use parse::references;
 pub use plan::average::AVERAGE;
+pub use plan::step_plan::Class;

@@ -12,7 +12,7 @@ use maniac_model::source::{Commit, Source};
 use maniac_sink::netting::net;
 use maniac_sink::state::StoredOptions;
 use maniac_sink::{
-    Committed, Connection, Continuity, MaintenanceSettings, Prepared, SchemaPin, Sink, applied_version, state,
+    Committed, Connection, Continuity, Drift, MaintenanceSettings, Prepared, SchemaPin, Sink, applied_version, state,
 };
 use maniac_views::{MaterializedView, Refreshes};
 
@@ -477,11 +477,11 @@ impl Applier {
     pub(crate) fn repair_drift(&mut self) -> Result<u64> {
         self.reconcile()?;
         let drift = repair::find_drift(&mut *self.sink, &self.state, &self.rejects)?;
-        if drift.is_empty() {
-            return Ok(0);
-        }
-        let repaired =
-            self.transaction(|cx| repair::while_running(cx, &drift)).inspect_err(|_| self.mark_in_doubt())?;
+        if drift.is_empty() { Ok(0) } else { self.repair(&drift) }
+    }
+
+    pub(crate) fn repair(&mut self, drift: &Drift) -> Result<u64> {
+        let repaired = self.transaction(|cx| repair::while_running(cx, drift)).inspect_err(|_| self.mark_in_doubt())?;
         self.sink.invalidate();
         self.sink.reload(&self.state.tables)?;
         self.committed_schema_change();

@@ -14,9 +14,10 @@ use crate::plan::statements::verification_query;
 use crate::plan::step_plan::Class;
 use crate::plan::view_plan::ViewPlan;
 use maniac_base::Version;
+use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Tables, VIEWS_TABLE};
-use maniac_model::sql::{Joined, Sql, sql};
+use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::{Connection, RowWriter, Target};
 
 /// The status of a materialized view, as shown to users.
@@ -46,6 +47,33 @@ pub struct MaterializedView {
     pub computed_at: Option<Instant>,
     /// The floating-point columns that may hold sums, whose last digits can differ from DuckDB's.
     pub approximate_columns: Vec<String>,
+}
+
+impl MaterializedView {
+    /// Recomputes the view, and returns the numbers of its stored, missing and extra rows.
+    ///
+    /// # Errors
+    /// Fails if the view or its tables cannot be read.
+    pub fn compare(&self, session: &Session, target: &Target) -> Result<[i64; 3]> {
+        // The factor moves the rounding boundaries of FLOAT away from round decimal numbers.
+        let approximate =
+            |name: &String| sql!("TRY_CAST(round({}, 9) * pi() AS FLOAT) AS {}", ident(name), ident(name));
+        let replaced = self.approximate_columns.iter().map(approximate).joined(", ");
+        let columns = if replaced.is_empty() { Sql::new("*") } else { sql!("* REPLACE ({replaced})") };
+        let stored = sql!("(SELECT {columns} FROM {})", target.table(&self.name));
+        let computed = sql!("(SELECT {columns} FROM ({}))", self.query);
+        // Use one statement, so that all counts see the same version.
+        let counted = |from: &Sql| sql!("(SELECT count(*) FROM {from})");
+        let counts = [
+            counted(&stored),
+            counted(&sql!("({computed} EXCEPT ALL {stored})")),
+            counted(&sql!("({stored} EXCEPT ALL {computed})")),
+        ];
+
+        let counts = counts.map(|count| sql!("{count}::VARCHAR")).iter().joined(", ");
+        let row = session.query(&sql!("SELECT {counts}"))?.concat();
+        Ok([0, 1, 2].map(|index| row[index].as_ref().and_then(|count| count.parse().ok()).unwrap_or(-1)))
+    }
 }
 
 /// The progress of a shadow view, which is built to replace another view.
@@ -85,6 +113,11 @@ impl MaterializedViews {
             }
         });
         reports.collect()
+    }
+
+    /// Schedules the rebuild of a view.
+    pub fn request_rebuild(&mut self, name: &str) {
+        self.list.iter_mut().filter(|view| view.is_named(name)).for_each(|view| view.state = ViewState::NeedsRebuild);
     }
 
     /// Plans a view without creating it.

@@ -37,6 +37,7 @@ pub enum Class {
 }
 
 impl Class {
+    /// Returns the name that `maniac_views` shows.
     pub fn name(self) -> &'static str {
         match self {
             Class::Additive => "additive",

@@ -1,0 +1,36 @@
+//! `maniac_verify`, which compares a mirror with its source.
+
+use std::sync::Arc;
+
+use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_mirror::Verified;
+use maniac_model::error::Result;
+
+use crate::instance::Instance;
+
+pub static VERIFY: Function<Instance> = Function {
+    name: "maniac_verify",
+    description: "Compares a mirror's tables with their source, and reloads those that differ.",
+    parameters: &[Parameter::Positional("mirror", Kind::Text)],
+    columns: &[
+        ("database_name", Kind::Text),
+        ("table_name", Kind::Text),
+        ("version", Kind::Integer),
+        ("rows", Kind::Integer),
+        ("result", Kind::Text),
+    ],
+    is_long: |_, _| true,
+    start: verify,
+};
+
+fn verify(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    let (mirror, mut rows) = (instance.mirror(&args.text_at(0, "the mirror's name")?)?, Vec::new());
+    // The lake tier comes first, because the hot tier reads it.
+    for tier in mirror.tiers().map(|(_, lake)| lake).into_iter().chain([&mirror]) {
+        rows.extend(maniac_mirror::verify(tier)?.into_iter().map(|Verified { name, version, rows, result }| {
+            let (version, rows) = (Field::Integer(version.0 as i64), rows.map_or(Field::Null, Field::Integer));
+            Ok(vec![Field::text(tier.target.catalog.clone()), Field::text(name), version, rows, Field::text(result)])
+        }));
+    }
+    Ok(Box::new(rows.into_iter()))
+}
