@@ -11,6 +11,7 @@
 
 #![warn(missing_docs)]
 
+mod audit;
 mod corruption;
 mod error;
 mod files;
@@ -33,6 +34,7 @@ mod tests;
 mod wal;
 mod worker;
 
+pub use audit::first_difference;
 pub use error::FollowError;
 pub use fingerprint::FileFingerprint;
 pub use follower::{FileFollower, catch_up, default_store, is_plain_file, open_store, unfollow};

@@ -4,10 +4,17 @@ use maniac_cluster::ChangeKind;
 use rusqlite::types::Value;
 
 use super::function::{Access, Function};
-use super::{caller, cluster, follow, history, key, merge, migration, remote, route, storage, sync};
+use super::{caller, cluster, drill, follow, history, key, merge, migration, remote, route, storage, sync};
 use crate::vfs;
 
 pub static FUNCTIONS: &[Function] = &[
+    Function {
+        name: "maniac_verify",
+        description: "Compares the store with its file and with a restored copy, and returns a JSON summary.",
+        parameters: &["[directory]"],
+        access: Access::Write,
+        call: |context| drill::verify(context).map(Value::from),
+    },
     Function {
         name: "maniac_version",
         description: "Returns the version of this extension.",

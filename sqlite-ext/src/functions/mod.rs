@@ -5,6 +5,7 @@
 mod caller;
 mod catalog;
 mod cluster;
+mod drill;
 mod follow;
 mod function;
 mod history;

@@ -5,6 +5,7 @@
 //!   frame        page number, page count if it commits or else 0, salt (8), checksum (8), the page
 //! ```
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use maniac_base::PageNo;
@@ -111,6 +112,17 @@ impl WalFile {
     /// Returns the header of a frame, counted from 0.
     pub fn frame_header(&self, frame: u32) -> Result<Option<FrameHeader>> {
         self.file.read_array(self.offset(frame))
+    }
+
+    /// Returns the pages that have a frame in the current generation, committed or not.
+    pub fn page_numbers(&self) -> Result<BTreeSet<u32>> {
+        let (salt, mut pages, mut next) = (self.file.read_array(16)?.unwrap_or_default(), BTreeSet::new(), 0);
+        while let Some(header) = self.frame_header(next)? {
+            let frame = Frame(&header);
+            pages.extend((frame.has_salt(salt) || frame.has_salt(Salt::default())).then(|| frame.page_no().0));
+            next += 1;
+        }
+        Ok(pages)
     }
 
     /// Reads one chunk of the committed frames from `first` up to `end`. Returns `None` if they are

@@ -1,0 +1,150 @@
+//! Implements `maniac_verify`, the restore drill. See docs/design/117-verification.md.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::{Kind, PageNo, PageSource, Version};
+use maniac_disk::Locks;
+use maniac_disk::os::process_access;
+use maniac_remote::Progress;
+use maniac_store::{KeyChoice, Snapshot, Store, StoreError, VersionRef};
+use rusqlite::Result;
+use rusqlite::functions::Context;
+use serde_json::json;
+
+use super::caller::{optional, progress, with_store};
+use crate::errors::{VfsError, VfsResult};
+
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
+const LOCK_INTERVAL: Duration = Duration::from_millis(50);
+
+pub fn verify(context: &Context<'_>) -> Result<String> {
+    let (directory, report): (Option<String>, _) = (optional(context, 0)?, progress(context, "verified")?);
+    with_store(context, |database| {
+        let store = database.store();
+        let (file, remote) = (store.followed_file().path()?, store.upload_state().remote()?);
+        if let Some(file) = &file
+            && let Some(PageNo(no)) = maniac_follow::first_difference(store, file, &report)?
+        {
+            let message = format!(
+                "page {no} of {} differs from its store, although no transaction has changed it. Check the file \
+                 with PRAGMA integrity_check. If it is sound, restart the follower, which then compares all pages",
+                file.display()
+            );
+            return Err(VfsError::new(Kind::Corrupt, message));
+        }
+        let (version, pages) = match &remote {
+            Some(remote) => {
+                let scratch = Scratch::new(store, directory.as_deref().map_or(store.path(), Path::new), &report)?;
+                restore_and_compare(store, (&remote.url, &remote.options), &scratch.copy, &report)?
+            }
+            None => (store.refresh()?, 0),
+        };
+        let (file, url) = (file.map(|file| file.display().to_string()), remote.map(|remote| remote.url));
+        Ok(json!({"version": version.0, "file": file, "url": url, "pages": pages}).to_string())
+    })
+}
+
+/// Returns the compared version, and the number of pages in all branches.
+fn restore_and_compare(
+    store: &Arc<Store>,
+    (url, options): (&str, &str),
+    directory: &Path,
+    report: Progress<'_>,
+) -> VfsResult<(Version, u64)> {
+    let (branches, version) = (store.refs().branches()?, store.refresh()?);
+    // The snapshots stay readable if their version is pruned during the restore.
+    let mut originals = Vec::new();
+    for branch in branches {
+        match store.snapshot(branch.id, version) {
+            Err(StoreError::BranchDropped { .. }) => {}
+            snapshot => originals.push((branch.name, snapshot?)),
+        }
+    }
+    maniac_remote::wait(store, version, UPLOAD_TIMEOUT, &|| report(0, 0))?;
+    let target = directory.join("store");
+    maniac_remote::restore(url, options, &target, Some(&VersionRef::Version(version)), report).map_err(|error| {
+        match VfsError::from(error) {
+            error if error.kind == Kind::Corrupt => {
+                error.context("the restore has failed; try SELECT maniac_remote_verify()")
+            }
+            error => error.context("the restore has failed"),
+        }
+    })?;
+    let key = store.log().keys().map_or(KeyChoice::None, |keys| keys.choice().clone());
+    let (copy, mut pages) = (Store::open_with(&target, maniac_remote::open_options(), &key)?, 0);
+    for (name, original) in &originals {
+        if let Some(no) = first_difference(original, &copy.snapshot(original.branch(), version)?, report)? {
+            let message = format!(
+                "page {no} of branch \"{name}\" at version {version} differs between the store and {url}: check the \
+                 store with maniac_fsck, and upload it to another prefix"
+            );
+            return Err(VfsError::new(Kind::Corrupt, message));
+        }
+        pages += u64::from(original.page_count());
+    }
+    Ok((version, pages))
+}
+
+fn first_difference(original: &Snapshot, copy: &Snapshot, report: Progress<'_>) -> VfsResult<Option<u32>> {
+    let count = original.page_count().min(copy.page_count());
+    let bytes = |pages: u32| u64::from(pages) * original.page_size() as u64;
+    for no in 1..=count {
+        let [one, other] =
+            [original, copy].map(|side| side.page(PageNo(no)).map_err(maniac_connection::ConnectionError::from));
+        if one? != other? {
+            return Ok(Some(no));
+        } else if no % 4096 == 0 {
+            [original, copy].into_iter().for_each(Snapshot::release);
+            check_interrupt(report(bytes(no), bytes(count)))?;
+        }
+    }
+    Ok((original.page_count() != copy.page_count()).then_some(count + 1))
+}
+
+fn check_interrupt(should_continue: bool) -> VfsResult<()> {
+    if should_continue { Ok(()) } else { Err(VfsError::new(Kind::Interrupted, "the verification was interrupted")) }
+}
+
+/// The directory of the restored copy. If the process is killed, the next drill removes it.
+struct Scratch<'s> {
+    store: &'s Store,
+    copy: PathBuf,
+    _lock: Box<dyn Locks>,
+}
+
+impl<'s> Scratch<'s> {
+    /// Waits for other drills of the store, and checks that the copy leaves `min_free`.
+    fn new(store: &'s Arc<Store>, parent: &Path, report: Progress<'_>) -> VfsResult<Scratch<'s>> {
+        let (disk, path) = (store.disk(), store.path().join("VERIFY"));
+        let lock = disk.locks(&path).map_err(StoreError::io(&path, "open"))?;
+        while !lock.try_lock(0).map_err(StoreError::io(&path, "lock"))? {
+            check_interrupt(report(0, 0))?;
+            disk.sleep(LOCK_INTERVAL);
+        }
+        let copy = parent.join(format!("verify-{:032x}", store.id().0));
+        if disk.stat(&copy).is_ok() {
+            disk.remove_directory(&copy).map_err(StoreError::io(&copy, "remove"))?;
+        }
+        let (status, space) =
+            (store.status()?, disk.space(parent).map_err(StoreError::io(parent, "use the directory"))?);
+        let needed = status.pack_bytes + status.log_bytes + status.history.min_free_bytes.min(space.total / 20);
+        if space.total > 0 && space.free < needed {
+            let (parent, needed) = (parent.display(), needed.div_ceil(1_000_000));
+            let message =
+                format!("the restore needs {needed} MB of free space in {parent}: name a directory on another disk");
+            return Err(VfsError::new(Kind::Full, message));
+        }
+        disk.create_directory_for(&copy, process_access().private()).map_err(StoreError::io(&copy, "create"))?;
+        Ok(Scratch { store, copy, _lock: lock })
+    }
+}
+
+impl Drop for Scratch<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = self.store.disk().remove_directory(&self.copy) {
+            tracing::warn!(%error, path = %self.copy.display(), "cannot remove the restored copy");
+        }
+    }
+}
