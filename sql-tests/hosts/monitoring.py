@@ -168,7 +168,7 @@ def real_prometheus():
     name = 'a "b" \\ c'
     run = duckdb(f"{LAKE}; CALL maniac_attach('shop.maniac', schema := '{name}', lake := 'lake', hot_for := '1 hour')")
     ours, prometheus = dashboard(run, f", token_file := '{token_file()}'"), f"127.0.0.1:{free_port()}"
-    with serving(served_cluster() + '[[database]]\nfile = "app.db"\n[[publish]]\nfile = "app.db"\nurl = "events"', 'token_file = "token"') as served:
+    with serving(served_cluster() + '[[database]]\nfile = "app.db"\n[[publish]]\nfile = "app.db"\nurl = "events"\n[verify]\ninterval = "1 day"', 'token_file = "token"') as served:
         targets = [url.removeprefix("http://") for url in (ours, served)]
         job = {"job_name": "maniac", "authorization": {"credentials_file": "token"}, "static_configs": [{"targets": targets}]}
         config = {"global": {"scrape_interval": "1s"}, "rule_files": [str(CONFIG / "alerts.yml")], "scrape_configs": [job]}

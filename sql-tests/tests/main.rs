@@ -98,6 +98,7 @@ mod tier_readers;
 mod tier_times;
 mod tpch;
 mod translated_views;
+mod verification;
 mod view_meanings;
 mod virtual_merges;
 mod wrong_clocks;

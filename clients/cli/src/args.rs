@@ -110,6 +110,9 @@ pub enum Command {
     /// Restore a store or a plain SQLite file from a bucket or a backup
     #[command(after_help = examples(&["restore s3://backups/app app.db --if-missing", "restore s3://backups/shop shop.maniac --at 2026-05-01T12:00:00Z"]))]
     Restore(Restore),
+    /// Restore from the bucket, and compare the result, the file and the mirrors with the store
+    #[command(after_help = examples(&["verify app.db"]))]
+    Verify(Verify),
     /// Check all files of a store for corruption
     #[command(after_help = examples(&["fsck shop.maniac"]))]
     Fsck(Store),
@@ -470,6 +473,15 @@ pub struct Restore {
     /// The bucket's options, as for maniac_restore
     #[arg(long, value_name = "JSON", value_parser = json_object)]
     pub options: Option<JsonObject>,
+}
+
+#[derive(clap::Args)]
+pub struct Verify {
+    /// A store, a followed file, or the .toml file of a service
+    pub store: PathBuf,
+    /// Where to write the temporary copy [default: inside the store]
+    #[arg(long)]
+    pub directory: Option<PathBuf>,
 }
 
 #[derive(clap::Args)]

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use maniac_base::{Kind, duration, size};
 use serde::Deserialize;
@@ -28,8 +29,23 @@ pub struct Config {
     #[serde(default)]
     pub mirror: Vec<MirrorSettings>,
     pub dashboard: Option<DashboardConfig>,
+    pub verify: Option<VerifySettings>,
     #[serde(default)]
     pub publish: Vec<PublishConfig>,
+}
+
+/// The section `[verify]`. `docs/verify.md` describes the settings.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct VerifySettings {
+    #[serde(deserialize_with = "interval")]
+    pub interval: Duration,
+    pub directory: Option<PathBuf>,
+}
+
+fn interval<'de, D: serde::Deserializer<'de>>(input: D) -> std::result::Result<Duration, D::Error> {
+    duration::parse_option("interval", &String::deserialize(input)?, Duration::from_secs(1))
+        .map_err(serde::de::Error::custom)
 }
 
 impl Config {
@@ -61,6 +77,9 @@ impl Config {
                 .map_err(|problem| format!("[[database]] number {number} {problem}"))?;
         }
         mirror::resolve(&mut self.mirror, directory, &self.database)?;
+        if let Some(VerifySettings { directory: Some(relative), .. }) = &mut self.verify {
+            *relative = directory.join(&*relative);
+        }
         if let Some(dashboard) = &mut self.dashboard {
             dashboard.resolve(directory);
             dashboard.options().validate().map_err(|error| format!("[dashboard]: {error}"))?;

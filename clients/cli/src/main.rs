@@ -32,6 +32,7 @@ mod takeover;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod verify;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -102,6 +103,7 @@ fn run(context: &Context, command: Command) -> Result<ExitCode> {
         Command::Publish(args) => publish::run(context, &args),
         Command::Status(args) => maintenance::status(context, &args),
         Command::Fsck(args) => maintenance::fsck(context, &args),
+        Command::Verify(args) => verify::run(context, &args),
         Command::Gc(args) => maintenance::gc(context, &args),
         Command::Cluster(command) => cluster::run(context, command),
         Command::Completions { shell } => {

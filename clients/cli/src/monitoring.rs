@@ -165,6 +165,10 @@ impl Observer for Observers {
         self.collect(Observer::publishers)
     }
 
+    fn verifications(&self) -> Vec<Value> {
+        self.collect(Observer::verifications)
+    }
+
     fn tiers(&self) -> Vec<Value> {
         self.collect(Observer::tiers)
     }

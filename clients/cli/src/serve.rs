@@ -23,6 +23,7 @@ use crate::service_log::{ProblemLog, log};
 use crate::signals;
 use crate::stop::Stop;
 use crate::supervisor::{Services, Supervised, Supervisor};
+use crate::verify::Schedule;
 
 static RELOAD: AtomicBool = AtomicBool::new(false);
 
@@ -90,6 +91,9 @@ fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<S
         if (is_new_file || !service.is_match) && stores.insert(location(&service.directory()?)) {
             services.push(Box::new(DatabaseService::new(context, service)?));
         }
+    }
+    if let Some(settings) = &config.verify {
+        services.push(Box::new(Schedule::new(context, config, settings)));
     }
     for mirror in &config.mirror {
         services.push(Box::new(MirrorService::new(context, mirror.clone())));

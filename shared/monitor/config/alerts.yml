@@ -76,6 +76,12 @@ groups:
         annotations:
           summary: "The events of {{ $labels.publisher }} are not sent. See the service's log."
 
+      - alert: ManiacVerificationFailed
+        expr: maniac_verify_up == 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The verification on {{ $labels.instance }} has failed. See the service's log."
+
       - alert: ManiacFollowerStopped
         expr: maniac_follower_up == 0
         for: 1m

@@ -58,6 +58,12 @@ const PUBLISHER: &[Definition<Value>] = &[
     ("maniac_publisher_errors_total", "The failed attempts to publish.", |row| row["errors"].as_f64()),
 ];
 
+#[rustfmt::skip]
+const VERIFICATION: &[Definition<Value>] = &[
+    ("maniac_verify_up", "1 unless the last verification has failed.", |row| flag(row["last_error"].is_null())),
+    ("maniac_verify_last_success_timestamp_seconds", "The time of the last successful verification, or 0.", |row| row["last_success"].as_f64()),
+];
+
 const STORAGE: &[Definition<Value>] =
     &[("maniac_storage_bytes", "The size of a database or lake that holds mirrors.", |row| row["bytes"].as_f64())];
 
@@ -110,7 +116,7 @@ fn is_up(status: &StoreStatus, component: &str) -> Option<f64> {
 type Labels = Vec<(&'static str, String)>;
 
 /// Returns all samples. Those of one metric are adjacent.
-pub fn samples(Observation { mirrors, publishers, storage, stores }: &Observation) -> Vec<Sample> {
+pub fn samples(Observation { mirrors, publishers, verifications, storage, stores }: &Observation) -> Vec<Sample> {
     let label = |name, row: &Value| (name, text(&row[name]).to_owned());
     let store = |status: &StoreStatus| ("store", status.location.clone());
     let nodes = stores.iter().flat_map(|status| {
@@ -118,6 +124,7 @@ pub fn samples(Observation { mirrors, publishers, storage, stores }: &Observatio
     });
     let mut samples = evaluate(MIRROR, mirrors.iter().map(|row| (vec![label("mirror", row)], row)));
     samples.extend(evaluate(PUBLISHER, publishers.iter().map(|row| (vec![label("publisher", row)], row))));
+    samples.extend(evaluate(VERIFICATION, verifications.iter().map(|row| (Vec::new(), row))));
     samples.extend(evaluate(STORAGE, storage.iter().map(|row| (vec![label("database", row)], row))));
     samples.extend(evaluate(STORE, stores.iter().map(|status| (vec![store(status)], status))));
     samples.extend(evaluate(NODE, nodes));

@@ -83,6 +83,12 @@ pub trait Observer: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the `last_success` (in seconds since the Unix epoch, or 0) and the `last_error` of a
+    /// scheduled verification, if there is one.
+    fn verifications(&self) -> Vec<Value> {
+        Vec::new()
+    }
+
     /// Returns the `database` and the `bytes` of each database or lake that holds mirrors.
     fn storage(&self) -> Vec<Value> {
         Vec::new()
@@ -160,6 +166,8 @@ pub struct Observation {
     pub mirrors: Vec<Value>,
     /// The result of [`Observer::publishers`].
     pub publishers: Vec<Value>,
+    /// The result of [`Observer::verifications`].
+    pub verifications: Vec<Value>,
     /// The result of [`Observer::storage`].
     pub storage: Vec<Value>,
     /// The state of each store.
@@ -175,7 +183,13 @@ impl Observation {
     /// Omits the sizes of the targets, because a lake's catalog may be slow to answer.
     pub(crate) fn without_storage(observer: &dyn Observer) -> Observation {
         let stores = observer.stores().iter().map(|reader| StoreStatus::read(&**reader)).collect();
-        Observation { mirrors: observer.mirrors(), publishers: observer.publishers(), storage: Vec::new(), stores }
+        Observation {
+            mirrors: observer.mirrors(),
+            publishers: observer.publishers(),
+            verifications: observer.verifications(),
+            storage: Vec::new(),
+            stores,
+        }
     }
 }
 

@@ -32,7 +32,20 @@ pub fn problems(observation: &Observation) -> Vec<Problem> {
         Problem { subject, component: "process", summary: panic.to_owned(), detail: None, advice }
     });
     let publishers = observation.publishers.iter().filter_map(publisher_problem);
-    mirrors.chain(publishers).chain(observation.stores.iter().flat_map(store_problems)).chain(panic).collect()
+    let verifications =
+        observation.verifications.iter().filter_map(|row| row["last_error"].as_str()).map(|error| Problem {
+            subject: "verify".to_owned(),
+            component: "backup",
+            summary: "the last verification has failed: see the service's log".to_owned(),
+            detail: Some(error.to_owned()),
+            advice: "Correct the cause, and run `maniac verify`. The service retries.".to_owned(),
+        });
+    mirrors
+        .chain(publishers)
+        .chain(verifications)
+        .chain(observation.stores.iter().flat_map(store_problems))
+        .chain(panic)
+        .collect()
 }
 
 /// Returns the problems in a row of `maniac_status`. A paused mirror has none, because its user

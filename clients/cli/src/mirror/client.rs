@@ -62,10 +62,9 @@ impl Mirror {
         &self.label.branch
     }
 
-    /// Waits for the store's newest commit, and returns the rows of one SELECT.
-    #[expect(dead_code, reason = "for `maniac verify`")]
+    /// Returns the rows of one SELECT.
     pub fn records(&self, sql: &str) -> Result<Vec<JsonObject>> {
-        let reply = self.wait().and_then(|()| self.query(sql))?;
+        let reply = self.query(sql)?;
         let columns = reply.columns();
         reply.rows().map(|row| Ok(object(&columns, row?))).collect()
     }

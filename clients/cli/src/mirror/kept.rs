@@ -19,7 +19,6 @@ const PREFIX: &str = "query";
 const MAX_WAL_BYTES: u64 = 256 << 10;
 
 /// Starts the mirrors that earlier queries have left for a file or store.
-#[expect(dead_code, reason = "for `maniac verify`")]
 pub fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
     let store = context.locate(path)?;
     let Ok(directory) = directory_of(store.path()) else { return Ok(Vec::new()) };

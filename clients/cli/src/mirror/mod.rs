@@ -21,5 +21,4 @@ mod sql;
 pub use query::run as query;
 pub use service::MirrorService;
 pub use settings::{MirrorSettings, resolve};
-#[expect(unused_imports, reason = "for `maniac verify`")]
 pub use {client::Mirror, client::served, kept::existing as kept, sql::literal};
