@@ -151,6 +151,11 @@ def crashes_and_reloads():
         service.send_signal(signal.SIGHUP)
         logged("mirror app: running", 3)
         assert insert(db) == one("FROM total")
+        views.write_text("[views.total]\nquery = 'SELECT sum(missing) FROM t'")
+        service.send_signal(signal.SIGHUP)
+        logged("the previous settings stay in effect")
+        logged("mirror app: running", 4)
+        assert insert(db) == one("FROM total")
 
 
 def out_of_memory():

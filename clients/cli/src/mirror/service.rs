@@ -1,5 +1,6 @@
 //! Runs one `[[mirror]]` of `maniac serve`, and reports its state to the dashboard.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -27,6 +28,9 @@ const MAX_CHECKS_WITHOUT_MEMORY: u32 = 5;
 const OBSERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A mirror that has stopped with another kind of error would stop again, or fence its successor.
 const RESTARTED_KINDS: [Kind; 4] = [Kind::Unavailable, Kind::Internal, Kind::Full, Kind::NotFound];
+
+/// The settings with which each mirror has last run, by its name and store.
+static PROVEN: Mutex<BTreeMap<(String, PathBuf), MirrorSettings>> = Mutex::new(BTreeMap::new());
 
 pub struct MirrorService {
     context: Context,
@@ -115,6 +119,22 @@ impl MirrorService {
         duckdb.socket.execute(&format!("ATTACH {} AS lake {options}", literal(&format!("ducklake:{catalog}"))))
     }
 
+    /// Returns to the previous settings if a reload has brought some that DuckDB rejects.
+    fn keep_working_settings(&mut self, attached: Result) -> Result {
+        let mut proven = PROVEN.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (self.settings.name.clone(), self.settings.store.clone());
+        let Err(failure) = attached else {
+            proven.insert(key, self.settings.clone());
+            return Ok(());
+        };
+        let previous = proven.get(&key).filter(|previous| format!("{previous:?}") != self.settings());
+        let Some(previous) = previous.filter(|_| failure.is(Kind::Input) || failure.is(Kind::NotFound)) else {
+            return Err(failure);
+        };
+        self.settings = previous.clone();
+        Err(Failure::new(failure.kind, format!("{}; the previous settings stay in effect", failure.message)))
+    }
+
     /// Returns after a signal, or if the process must be restarted.
     fn watch(&mut self, socket: &Socket) -> Result {
         self.observer.state().failure = None;
@@ -180,7 +200,8 @@ impl Supervised for MirrorService {
             }
         })?;
         self.observer.state().socket = Some(duckdb.socket.clone());
-        let outcome = self.attach(&duckdb).and_then(|()| self.watch(&duckdb.socket));
+        let attached = self.attach(&duckdb);
+        let outcome = self.keep_working_settings(attached).and_then(|()| self.watch(&duckdb.socket));
         self.observer.state().socket = None;
         signals::check().and_then(|()| outcome.map_err(|failure| duckdb.explain(failure)))
     }
