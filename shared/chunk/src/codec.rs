@@ -106,6 +106,7 @@ impl Encoder {
 
 /// Compresses pages with a thread for each of `encoders`, of which there must be one. A result is
 /// `None` if the page stays uncompressed.
+#[expect(clippy::disallowed_methods, reason = "the threads only compute, so a simulation stays deterministic")]
 pub fn encode_all(encoders: &mut [Encoder], pages: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
     const PAGES_PER_TASK: usize = 32;
     let mut encoded = vec![None; pages.len()];
