@@ -7,14 +7,16 @@ import os
 import pathlib
 import urllib.request
 
-from following import connect, duckdb, run_case, value
+from following import catch_up, connect, create, duckdb, maniac, run_case, value
 from monitored import (
+    BEARER,
     LAKE,
     TOKEN,
     background,
     dashboard,
     free_port,
     is_listening,
+    request,
     served_cluster,
     serving,
     shop,
@@ -135,10 +137,34 @@ def service_without_token(browser):
         assert browser.evaluate("getComputedStyle(document.body).backgroundColor") != dark
 
 
+def finding_a_mistake(browser):
+    db = create()
+    db.executescript(f"CREATE TABLE sessions(id INTEGER PRIMARY KEY); INSERT INTO t SELECT value, 0 FROM json_each('{list(range(5000))}')")
+    maniac("follow", "app.db", "--once")
+    with serving('[[database]]\nfile = "app.db"', f'token_file = "{token_file()}"') as url:
+        eventually(lambda: request(f"{url}/healthz", headers=BEARER).status == 200)
+        for n in range(60):
+            db.executescript(f"UPDATE t SET v = {n} WHERE id = {n % 10}; INSERT INTO sessions VALUES ({n}); DELETE FROM sessions WHERE id < {n - 5}")
+            catch_up()
+            if n == 40:
+                db.execute("DELETE FROM t WHERE id BETWEEN 5 AND 4004")
+                version = catch_up()
+        browser.call("/url", url=url.replace("//", f"//user:{TOKEN}@"))
+        browser.shows("timeline", "sessions", "4,000")
+        heights = sorted(browser.evaluate("[...document.querySelectorAll('.lane .bad')].map((bar) => bar.height.baseVal.value)"))
+        assert heights[-1] > 5 * heights[-2], "the mass delete stands out"
+        browser.activate(f"delete from t {version}")
+        browser.shows("changes", f"maniac revert {os.getcwd()}/app.db {version}", "--apply")
+        browser.activate('row t {"id":5}')
+        browser.shows("row", "DELETE", '{"v":35}', "INSERT")
+        assert browser.look("timeline", 1200, "light") != browser.look("timeline", 360, "dark")
+
+
 def pages():
     with chromium() as browser:
         mirrors_and_history(browser)
         service_without_token(browser)
+        finding_a_mistake(browser)
 
 
 run_case(globals())

@@ -120,12 +120,12 @@ def blobs_are_counted_and_abbreviated():
         assert last_entry(db) == ("transaction", '{"chunks":1}', 1)
     before = value(db, "SELECT maniac_head()") - 1
     text = maniac("diff", STORE, before)
-    assert len(text) < 1000 and text.count("... (100000 bytes)") == 2, text
+    assert len(text) < 1000 and text.count("' (100000 bytes)") == 2 and "01' (" in text, text
     assert len(maniac_json("diff", STORE, before)[0]["new"]["vectors"]) == 200_003
     db.execute("REPLACE INTO chunks SELECT * FROM chunks")
     assert last_entry(db) == ("transaction", "{}", 0)
     db.execute("INSERT INTO chunks VALUES (3, ?)", ['é"' * 150])
-    assert json.dumps('é"' * 30, ensure_ascii=False) + "... (300 characters)}" in maniac("diff", STORE, before)
+    assert json.dumps('é"' * 19 + "é", ensure_ascii=False) + "... (300 characters)" in maniac("diff", STORE, before)
 
 
 def a_mirror_skips_omitted_values():

@@ -86,11 +86,12 @@ def mirror_health():
     store = "store=" + urllib.parse.quote(json.loads(request(f"{url}/api/overview").text)["stores"][0])
     paths = ["healthz", "metrics", "api/overview", f"api/store?{store}", f"api/versions?{store}"]
     paths.append(f"api/changes?{store}&version={value(db, 'SELECT maniac_head()')}")
+    paths += [f"api/timeline?{store}&after=0&up_to=100", f"api/row?{store}&table=t&key=2"]
     reveal = lambda url, **options: ["secret" in request(f"{url}/{path}", **options).text for path in paths]
     assert not any(reveal(url)) and not any(reveal(url, headers=BEARER))
     assert run("CALL maniac_dashboard(stop := true)") == ["NULL"] and not is_listening(url)
     url = dashboard(run, f", token_file := '{token_file()}'")
-    assert reveal(url, headers=BEARER) == [False, False, True, True, False, True]
+    assert reveal(url, headers=BEARER) == [False, False, True, True, False, True, False, True]
     db.execute("UPDATE t SET n = 2")
     run("CALL maniac_resume('shop'); CALL maniac_wait('shop')")
     assert request(f"{url}/healthz", headers=BEARER).status == 200

@@ -38,6 +38,7 @@ mod deployments;
 mod events;
 mod failed_commits;
 mod file_controls;
+mod finding;
 mod follow;
 mod followed_files;
 mod follower_health;

@@ -7,7 +7,8 @@ use clap::{Parser, Subcommand};
 
 const AFTER_HELP: &str = "\
 A STORE is the directory of a store, or a plain SQLite file that has been followed.
-A VERSION is a number, an ISO 8601 time such as 2026-05-01T12:00:00Z, or a tag.
+A VERSION is a number, a tag, or a time such as 2026-05-01T12:00:00Z or '2 hours ago'.
+The range A..B has the versions after A, up to and including B.
 
 Examples:
   maniac follow app.db --remote s3://backups/app
@@ -63,8 +64,14 @@ pub enum Command {
     #[command(after_help = examples(&["status app.db", "status shop.maniac --json"]))]
     Status(Store),
     /// List the versions of a branch, newest first
-    #[command(after_help = examples(&["log app.db -n 5"]))]
+    #[command(after_help = examples(&["log app.db -n 5", "log app.db --table orders --op delete --since \"2 hours ago\"", "log app.db --follow"]))]
     Log(Log),
+    /// Print the changes of one transaction
+    #[command(after_help = examples(&["show app.db 42", "show app.db 42 --stat"]))]
+    Show(Show),
+    /// Show the version that last changed each column of a row
+    #[command(after_help = examples(&["blame app.db orders 7"]))]
+    Blame(Blame),
     /// List the rows that differ between two branches or versions
     #[command(after_help = examples(&["diff shop.maniac main dev", "diff app.db 41 42 --table orders"]))]
     Diff(Diff),
@@ -266,22 +273,78 @@ pub struct Log {
     #[arg(short = 'n', long, default_value_t = 20)]
     pub max_count: u32,
     #[command(flatten)]
+    pub rows: RowFilter,
+    /// Only versions with one of these kinds of change
+    #[arg(long, value_delimiter = ',', ignore_case = true, value_parser = ["insert", "update", "delete", "schema"])]
+    pub op: Vec<String>,
+    /// Start at this time, or after this version
+    #[arg(long, value_name = "VERSION")]
+    pub since: Option<String>,
+    /// End at this time or version
+    #[arg(long, value_name = "VERSION")]
+    pub until: Option<String>,
+    /// Print the oldest first, and then each new version, until interrupted
+    #[arg(short, long, conflicts_with_all = ["until", "at"])]
+    pub follow: bool,
+    #[command(flatten)]
     pub selection: Selection,
 }
 
 #[derive(clap::Args)]
 pub struct Diff {
     pub store: PathBuf,
-    /// A branch or a version
+    /// A branch, a version, or a range A..B
     pub from: String,
     /// A branch or a version [default: the head of the branch]
     pub to: Option<String>,
+    #[command(flatten)]
+    pub options: DiffOptions,
+}
+
+#[derive(clap::Args)]
+pub struct Show {
+    pub store: PathBuf,
+    /// A version, or a range A..B
+    pub version: String,
+    #[command(flatten)]
+    pub options: DiffOptions,
+}
+
+#[derive(clap::Args)]
+pub struct Blame {
+    pub store: PathBuf,
+    pub table: String,
+    /// The primary key: a value, or a JSON array or object
+    #[arg(allow_negative_numbers = true)]
+    pub key: String,
+    #[command(flatten)]
+    pub selection: Selection,
+}
+
+#[derive(clap::Args)]
+pub struct DiffOptions {
     /// The branch that versions and times refer to [default: main]
     #[arg(short, long)]
     pub branch: Option<String>,
-    /// Compare only this table
+    #[command(flatten)]
+    pub rows: RowFilter,
+    /// Only count the changed rows of each table
+    #[arg(long)]
+    pub stat: bool,
+    /// Print the SQL script that makes these changes to a copy of the first version
+    #[arg(long, conflicts_with_all = ["stat", "key"])]
+    pub sql: bool,
+}
+
+/// Selects a table or one of its rows.
+#[derive(clap::Args)]
+pub struct RowFilter {
+    /// Only the changes of this table
     #[arg(short, long)]
     pub table: Option<String>,
+    /// Only the changes of the row with this primary key: a value, or a JSON array or object
+    #[arg(short, long, requires = "table", allow_negative_numbers = true)]
+    pub key: Option<String>,
 }
 
 #[derive(clap::Args)]

@@ -1,12 +1,11 @@
-//! The subcommands that read and change branches: `sql`, `log`, `diff`, `branch`, `tag`.
+//! The subcommands that read and change branches: `sql`, `branch`, `tag`.
 
 use maniac_base::Kind;
 use serde_json::json;
 use sqlite_maniac::rusqlite::fallible_iterator::FallibleIterator;
-use sqlite_maniac::rusqlite::types::Value;
 use sqlite_maniac::rusqlite::{Batch, Statement};
 
-use crate::args::{Branch, Diff, Log, Selection, Sql, Tag};
+use crate::args::{Branch, Selection, Sql, Tag};
 use crate::context::{Context, Session};
 use crate::failure::{Failure, Result};
 
@@ -42,28 +41,6 @@ fn routed<'s>(session: &'s Session, statement: Statement<'s>) -> Result<Statemen
         Some(rewritten) => session.connection().prepare(rewritten).map_err(|error| session.explain(error)),
         None => Ok(statement),
     }
-}
-
-pub fn log(context: &Context, args: &Log) -> Result {
-    const COUNT: &str = "SELECT count(*) FROM maniac_log WHERE version > ?1 AND version <= ?2";
-    let session = context.open(&args.store, &args.selection)?;
-    let head = session.value("SELECT maniac_head()", [])?.as_i64().unwrap_or(0);
-    // The log is read from its oldest version, and other branches have versions in between.
-    let (wanted, mut span) = (i64::from(args.max_count), i64::from(args.max_count));
-    while span < head && session.value(COUNT, [head - span, head])?.as_i64() < Some(wanted) {
-        span *= 8;
-    }
-    let sql = "SELECT version, time, kind, rows, tables FROM maniac_log WHERE version > ?1 AND version <= ?2 \
-               ORDER BY version DESC LIMIT ?3";
-    session.print(context.output, sql, [(head - span).max(0), head, wanted])
-}
-
-pub fn diff(context: &Context, args: &Diff) -> Result {
-    let session = context.open(&args.store, &Selection { branch: args.branch.clone(), at: None })?;
-    let sql = "SELECT table_name, op, key, old, new FROM maniac_diff(?, ifnull(?, maniac_branch()), ?)";
-    // A number is a version, even if a branch has that name.
-    let point = |text: &String| text.parse().map_or_else(|_| Value::Text(text.clone()), Value::Integer);
-    session.print(context.output, sql, (point(&args.from), args.to.as_ref().map(point), &args.table))
 }
 
 pub fn branch(context: &Context, args: &Branch) -> Result {

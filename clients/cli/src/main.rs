@@ -6,10 +6,13 @@ mod bucket_note;
 mod cluster;
 mod config;
 mod context;
+mod diff;
+mod diff_view;
 mod failure;
 mod file_pattern;
 mod history;
 mod journal_mode;
+mod log;
 mod maintenance;
 mod merge;
 mod migrate;
@@ -29,6 +32,7 @@ mod stop;
 mod supervisor;
 mod sync;
 mod takeover;
+mod terminal;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -88,8 +92,10 @@ fn run(context: &Context, command: Command) -> Result<ExitCode> {
         Command::Restore(args) => restore::run(context, &args),
         Command::Sql(args) => history::sql(context, args),
         Command::Query(args) => mirror::query(context, &args),
-        Command::Log(args) => history::log(context, &args),
-        Command::Diff(args) => history::diff(context, &args),
+        Command::Log(args) => log::run(context, &args),
+        Command::Diff(args) => diff::diff(context, &args),
+        Command::Show(args) => diff::show(context, &args),
+        Command::Blame(args) => diff::blame(context, &args),
         Command::Branch(args) => history::branch(context, &args),
         Command::Tag(args) => history::tag(context, &args),
         Command::Merge(args) => merge::merge(context, &args),

@@ -66,6 +66,10 @@ impl StoreReader for SessionTables<'_> {
                 let sql = "SELECT * FROM maniac_log(?) WHERE version > ? AND version <= ?";
                 self.session.records(sql, (branch, after, up_to))
             }
+            Query::RowHistory { branch, table, key, after, limit } => self.session.records(
+                "SELECT * FROM maniac_row_history(?, ?, ?) WHERE version > ? LIMIT ?",
+                (table, key, branch, after, limit),
+            ),
             Query::Changes { branch, version, limit } => {
                 self.session.records("SELECT * FROM maniac_changes(?1 - 1, ?1, ?2) LIMIT ?3", (version, branch, limit))
             }

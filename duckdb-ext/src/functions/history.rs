@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use maniac_base::BranchId;
-use maniac_history::relations::{self, ChangesOf, EventsOf, Point, Relation, Type};
+use maniac_history::relations::{self, ChangesOf, EventsOf, LogOf, Point, Relation, Type};
 use maniac_history::{HistoryError, Stream};
 use maniac_store::Store;
 
@@ -85,7 +85,7 @@ pub static DIFF: Function<Instance> = relation_function!(
 );
 
 pub static LOG: Function<Instance> = relation_function!(relations::LOG, &[STORE, BRANCH, KEYFILE], |instance, args| {
-    read(instance, args, |store, branch| relations::log(store, branch, (None, None)))
+    read(instance, args, |store, branch| relations::log(store, branch, LogOf::default()))
 });
 
 pub static BRANCHES: Function<Instance> =

@@ -13,6 +13,7 @@ use crate::leaves;
 use crate::overflow::{Chains, OverflowMap, explain_by_freelist, owner_by_ptrmap};
 use crate::page_map::MapDelta;
 use crate::references::RowReferences;
+use crate::row_counts::RowCounts;
 use crate::row_diff::{RowDiffer, TableShape};
 use crate::row_list::RowList;
 use crate::schema_match::{TableMatch, match_changes};
@@ -115,6 +116,34 @@ impl Tracker {
             Ok(false)
         };
         Ok((self.capture_for(old, new, dirty, Some(visitor), None, None)?.schema, rows))
+    }
+
+    /// Estimates the changed rows of each table from the interior pages and a sample of the leaves.
+    /// It misses a row of which only overflow pages have changed.
+    ///
+    /// # Errors
+    /// See [`Tracker::capture`].
+    pub fn estimate_rows(
+        &self,
+        old: &dyn PageSource,
+        new: &dyn PageSource,
+        dirty: &[PageNo],
+    ) -> Result<Vec<(String, RowCounts)>, DiffError> {
+        let mut counts = Vec::new();
+        let visitor: TableVisitor<'_> = &mut |pages| {
+            let mut rows = RowList::default();
+            match pages.is_small()? {
+                true => rows.add(pages)?,
+                false => counts.push((pages.table.name.clone(), pages.estimate()?)),
+            }
+            counts.extend(rows.counts().map(|(table, rows)| (table.to_owned(), rows)));
+            Ok(false)
+        };
+        // Finding the owners of the other pages would read every changed leaf.
+        let is_known = |page: &PageNo| self.map.parent(*page).is_some() || self.schema_chains.owner(*page).is_some();
+        let dirty: Vec<_> = dirty.iter().copied().filter(|page| page.0 > self.page_count() || is_known(page)).collect();
+        self.capture_for(old, new, &dirty, Some(visitor), None, None)?;
+        Ok(counts)
     }
 
     /// Captures like [`Tracker::capture`], but takes the new schema from an existing tracker.

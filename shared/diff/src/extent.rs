@@ -9,6 +9,7 @@ use maniac_sqlite_format::{Cell, Database, FormatError};
 use rustc_hash::FxHashSet;
 
 use crate::DiffError;
+use crate::row_counts::RowCounts;
 use crate::tree_diff::{Segment, TreeDiff};
 
 /// The estimated size of the changes to one table.
@@ -62,8 +63,8 @@ pub(crate) fn extent(
     diff: &TreeDiff,
     by_rowid: bool,
 ) -> Result<Extent, DiffError> {
-    let before = take_sample(old, new, (&diff.old, &diff.new), by_rowid).map_err(DiffError::Old)?;
-    let after = take_sample(new, old, (&diff.new, &diff.old), by_rowid).map_err(DiffError::New)?;
+    let before = take_sample(old, new, (&diff.old, &diff.new), by_rowid, CELLS).map_err(DiffError::Old)?;
+    let after = take_sample(new, old, (&diff.new, &diff.old), by_rowid, CELLS).map_err(DiffError::New)?;
     let deleted = before.extrapolate(diff.old.len(), before.missing);
     let inserted = after.extrapolate(diff.new.len(), after.missing);
     let rows = match by_rowid {
@@ -74,11 +75,32 @@ pub(crate) fn extent(
     Ok(Extent { rows, bytes: rows * (before.row_bytes() + after.row_bytes()) })
 }
 
+/// Estimates the changes by operation. It samples whole pages, so that it finds changes of every
+/// second row as well as of one row in each page.
+pub(crate) fn estimate(
+    old: Side<'_, '_>,
+    new: Side<'_, '_>,
+    diff: &TreeDiff,
+    by_rowid: bool,
+) -> Result<RowCounts, DiffError> {
+    // Leaves alternate with single interior cells, so a regular sample could miss all of them.
+    let leaves = |all: &[Segment]| all.iter().filter(|segment| segment.cell.is_none()).copied().collect::<Vec<_>>();
+    let (from, to) = (leaves(&diff.old), leaves(&diff.new));
+    let before = take_sample(old, new, (&from, &to), by_rowid, usize::MAX).map_err(DiffError::Old)?;
+    let after = take_sample(new, old, (&to, &from), by_rowid, usize::MAX).map_err(DiffError::New)?;
+    Ok(RowCounts {
+        inserts: after.extrapolate(to.len(), after.missing),
+        updates: after.extrapolate(to.len(), after.differing),
+        deletes: before.extrapolate(from.len(), before.missing),
+    })
+}
+
 fn take_sample(
     side: Side<'_, '_>,
     other: Side<'_, '_>,
     (segments, others): (&[Segment], &[Segment]),
     by_rowid: bool,
+    max_cells: usize,
 ) -> Result<Sample, FormatError> {
     let mut sample = Sample::default();
     let Some(db) = side.db else { return Ok(sample) };
@@ -95,7 +117,7 @@ fn take_sample(
         sample.segments += 1;
         sample.rows += cells.len() as u64;
         let known = pages.get(&segment.page).map(|page| records_of(other, *page)).unwrap_or_default();
-        for cell in cells.clone().step_by(cells.len().div_ceil(CELLS).max(1)) {
+        for cell in cells.clone().step_by(cells.len().div_ceil(max_cells).max(1)) {
             let cell = page.cell(cell)?;
             sample.sampled += 1;
             sample.bytes += cell.len as u64;

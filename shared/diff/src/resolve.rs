@@ -8,8 +8,8 @@ use crate::cell_list::CellReader;
 use crate::extent::Extent;
 use crate::overflow::Chains;
 use crate::references::{Position, decode};
+use crate::row_counts::RowCounts;
 use crate::row_diff::{RowDiffer, TableShape};
-use crate::row_list::count_changes;
 use crate::snapshots::TableFilter;
 use crate::tracked_schema::tracked;
 
@@ -54,11 +54,11 @@ pub fn count_references(
     old: &dyn PageSource,
     new: &dyn PageSource,
     references: &[u8],
-) -> Result<Vec<(String, u64)>, DiffError> {
+) -> Result<Vec<(String, RowCounts)>, DiffError> {
     let mut counts = Vec::new();
     each_table(old, new, references, |rows| {
         let count = rows.count()?;
-        counts.extend((count > 0).then(|| (rows.table.name.clone(), count)));
+        counts.extend((count.total() > 0).then(|| (rows.table.name.clone(), count)));
         Ok(())
     })?;
     Ok(counts)
@@ -121,22 +121,23 @@ impl<'s> ReferencedRows<'_, 's> {
         Ok(Extent { rows: self.positions.len() as u64, bytes })
     }
 
-    fn count(&self) -> Result<u64, DiffError> {
+    fn count(&self) -> Result<RowCounts, DiffError> {
         let has_side = |side: usize| self.positions.iter().any(|row| row[side].is_some());
         let may_move = !self.shape.by_rowid && has_side(0) && has_side(1);
-        let (mut differ, mut count, mut others) = (self.differ(), 0, Vec::new());
+        let (mut differ, mut count, mut others) = (self.differ(), RowCounts::default(), Vec::new());
         self.each(|old, new| {
             match old.zip(new) {
-                None if !may_move => count += 1,
+                None if !may_move && old.is_some() => count.deletes += 1,
+                None if !may_move => count.inserts += 1,
                 Some((old, new)) if self.only_blob_may_differ(old, new) => {
-                    count += u64::from(self.overflow_differs(old, new)?);
+                    count.updates += u64::from(self.overflow_differs(old, new)?);
                 }
                 _ => differ.record(old, new)?,
             }
             Ok(())
         })?;
         differ.finish(&mut others);
-        Ok(count + count_changes(&others))
+        Ok(count.with(&others))
     }
 
     /// Returns true if two cells are equal, and only a blob outside the key overflows.

@@ -8,12 +8,13 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
 use maniac_base::PageSource;
-use maniac_changeset::{Item, Op, Reader, Record, Writer};
+use maniac_changeset::{Op, Record, Writer};
 use maniac_sqlite_format::Database;
 
 use crate::DiffError;
 use crate::cell_list::{CellId, CellList, CellReader};
 use crate::overflow::Chains;
+use crate::row_counts::RowCounts;
 use crate::row_diff::{RowDiffer, TableShape};
 use crate::table_pages::TablePages;
 
@@ -35,12 +36,12 @@ impl RowList {
             table = TableList::scan(pages, &mut keys)?;
             table.deleted = keys.without_moved(table.deleted);
         }
-        self.tables.extend((table.count() > 0).then_some(table));
+        self.tables.extend((table.count().total() > 0).then_some(table));
         Ok(())
     }
 
-    /// Returns the name of each changed table and the number of its remaining rows.
-    pub fn counts(&self) -> impl Iterator<Item = (&str, u64)> {
+    /// Returns the name of each changed table and the numbers of its remaining rows.
+    pub fn counts(&self) -> impl Iterator<Item = (&str, RowCounts)> {
         self.tables.iter().map(|table| (table.shape.header().name, table.count()))
     }
 
@@ -120,8 +121,9 @@ impl TableList {
         Ok(TableList { shape, deleted, updated: [from, to], inserted, null_keys })
     }
 
-    fn count(&self) -> u64 {
-        self.deleted.count() + self.updated[0].count() + self.inserted.count() + count_changes(&self.null_keys)
+    fn count(&self) -> RowCounts {
+        RowCounts { inserts: self.inserted.count(), updates: self.updated[0].count(), deletes: self.deleted.count() }
+            .with(&self.null_keys)
     }
 
     /// Removes and encodes rows until a piece is full: deletes, then updates, then inserts.
@@ -152,11 +154,6 @@ impl TableList {
         }
         Ok(writer.take())
     }
-}
-
-/// Returns the number of changes in a changeset that this crate has written.
-pub(crate) fn count_changes(changeset: &[u8]) -> u64 {
-    Reader::new(changeset).filter(|item| matches!(item, Ok(Item::Change(_)))).count() as u64
 }
 
 /// The deleted rows of a table, sorted by the hashes of their keys. A row takes 16 bytes.

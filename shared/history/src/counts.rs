@@ -1,24 +1,40 @@
-//! Counts the changed rows of a transaction at a bounded cost. A count is exact or absent.
+//! Counts the changed rows of a transaction at a bounded cost, and estimates them beyond it.
 
 use std::collections::HashMap;
 
 use maniac_base::PageSource;
 use maniac_changeset::{ChangesetError, Item, Reader, Target};
-use maniac_diff::{DiffError, Readable, TableFilter, Tracker, count_references};
+use maniac_diff::{DiffError, Readable, RowCounts, TableFilter, Tracker, count_references};
 use maniac_store::{Entry, Snapshot};
 
-use crate::compare::list_rows;
+use crate::compare::{ScannedSnapshot, list_rows};
 
 /// Rows are not counted in a transaction that has written more bytes of pages.
 const MAX_PAGE_BYTES: usize = 32 << 20;
 /// Nor beyond this size of old and new rows. A DELETE can exceed it while writing few pages.
 const MAX_ROW_BYTES: u64 = 128 << 20;
 
-/// The changed tables with their numbers of changed rows, or `None` if they were not counted.
-pub type Counts = Option<Vec<(String, u64)>>;
+/// The changed tables with their numbers of changed rows.
+pub struct Counts {
+    pub tables: Vec<(String, RowCounts)>,
+    /// True if the numbers come from samples, which can miss an operation or a table.
+    pub is_estimate: bool,
+}
 
 /// Counts the rows of an entry whose changesets are not logged, and fills in its schema changes.
 pub fn derive_counts(entry: &mut Entry, [before, after]: [&Snapshot; 2]) -> Result<Counts, DiffError> {
+    if let Some(tables) = exact_counts(entry, [before, after])? {
+        return Ok(Counts { tables, is_estimate: false });
+    }
+    let (old, new) = (ScannedSnapshot::new(before), ScannedSnapshot::new(after));
+    Ok(Counts { tables: Tracker::new(before)?.estimate_rows(&old, &new, &entry.pages)?, is_estimate: true })
+}
+
+/// Like [`derive_counts`], but returns `None` instead of an estimate.
+pub fn exact_counts(
+    entry: &mut Entry,
+    [before, after]: [&Snapshot; 2],
+) -> Result<Option<Vec<(String, RowCounts)>>, DiffError> {
     if let Some(references) = &entry.references {
         return count_references(before, after, references).map(Some);
     }
@@ -40,8 +56,8 @@ pub fn derive_counts(entry: &mut Entry, [before, after]: [&Snapshot; 2]) -> Resu
 }
 
 /// Counts the changed rows of each table.
-pub fn count_rows(changeset: &[u8]) -> Result<Vec<(String, u64)>, ChangesetError> {
-    let mut tables: Vec<(String, u64)> = Vec::new();
+pub fn count_rows(changeset: &[u8]) -> Result<Counts, ChangesetError> {
+    let mut tables: Vec<(String, RowCounts)> = Vec::new();
     let mut indexes = HashMap::new();
     let mut at = 0;
     for item in Reader::new(changeset) {
@@ -50,11 +66,11 @@ pub fn count_rows(changeset: &[u8]) -> Result<Vec<(String, u64)>, ChangesetError
                 let table = Target::of(&header).table;
                 at = *indexes.entry(table).or_insert(tables.len());
                 if at == tables.len() {
-                    tables.push((table.to_owned(), 0));
+                    tables.push((table.to_owned(), RowCounts::default()));
                 }
             }
-            Item::Change(_) => tables[at].1 += 1,
+            Item::Change(change) => tables[at].1.record(change.op),
         }
     }
-    Ok(tables)
+    Ok(Counts { tables, is_estimate: false })
 }

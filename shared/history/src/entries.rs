@@ -12,7 +12,7 @@ use maniac_store::{Entry, EntryKind, Snapshot, Store, StoreError};
 
 use crate::HistoryError;
 use crate::compare::{compare, list_rows};
-use crate::counts::{Counts, count_rows, derive_counts};
+use crate::counts::{Counts, count_rows, derive_counts, exact_counts};
 use crate::gaps::{GapReader, Gaps};
 use crate::pieces::Pieces;
 
@@ -88,9 +88,9 @@ impl Entries {
     /// Returns the next entry with the numbers of its changed rows. Its changeset may be missing.
     pub(crate) fn next_counted(&mut self) -> Option<Result<(Entry, Counts), HistoryError>> {
         let next =
-            self.next_derived(&mut |entry, snapshots| derive_counts(entry, snapshots).map(drop), &mut derive_counts)?;
+            self.next_derived(&mut |entry, snapshots| exact_counts(entry, snapshots).map(drop), &mut derive_counts)?;
         Some(next.and_then(|(entry, counts)| {
-            let counts = counts.map_or_else(|| count_rows(&entry.changeset).map(Some), Ok);
+            let counts = counts.map_or_else(|| count_rows(&entry.changeset), Ok);
             let counts = counts.map_err(|source| HistoryError::Changeset { version: entry.version, source })?;
             Ok((entry, counts))
         }))

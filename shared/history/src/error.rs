@@ -33,6 +33,20 @@ pub enum HistoryError {
     /// Neither of two compared snapshots has this table.
     #[error("neither version {from} nor version {to} has a table \"{name}\"; maniac_tables lists the tables")]
     NoSuchTable { name: String, from: Version, to: Version },
+    /// A snapshot lacks the row that is asked for.
+    #[error("version {version} has no such row in a table \"{table}\"; `maniac log --table --key` finds a deleted row")]
+    NoSuchRow { table: String, version: Version },
+    /// A key does not fit its table.
+    #[error("the key of table \"{table}\" is ({columns}): give a value for each column, as a JSON array or object")]
+    BadKey { table: String, columns: String },
+    /// The conditions of a search are invalid.
+    #[error("{0}")]
+    BadFilter(&'static str),
+    /// SQL cannot identify the rows of a table.
+    #[error(
+        "the columns of table \"{table}\" hide all names of its rowid, so SQL cannot name its rows: use maniac_diff"
+    )]
+    HiddenRowid { table: String },
     /// An argument of `maniac_events` is invalid.
     #[error("{0}")]
     BadEventOption(String),
@@ -62,7 +76,8 @@ impl HistoryError {
             HistoryError::MigrationBase => Kind::Misuse,
             HistoryError::EventsDeferred { .. } => Kind::Corrupt,
             HistoryError::BadEventOption(_) => Kind::Input,
-            HistoryError::PositionLost { .. } => Kind::NotFound,
+            HistoryError::BadKey { .. } | HistoryError::BadFilter(_) | HistoryError::HiddenRowid { .. } => Kind::Input,
+            HistoryError::NoSuchRow { .. } | HistoryError::PositionLost { .. } => Kind::NotFound,
             HistoryError::Schema { source, .. } => source.kind(),
             HistoryError::Diff { source, .. } => source.kind(),
             HistoryError::BadPoint { .. } | HistoryError::NoSuchTable { .. } => Kind::NotFound,

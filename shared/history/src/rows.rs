@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use maniac_base::Value;
+use maniac_base::{Value, push_json};
 use maniac_changeset::{
     Change, ChangesetError, Item, NULL_KEY_PREFIX, Op, ROWID_COLUMN, Reader, Record, TableHeader, Target,
 };
 use maniac_sqlite_format::{Database, FormatError, KeyForm, Rows, Schema, Selection, Table, TableKind};
 use maniac_store::Snapshot;
 
-use crate::{HistoryError, JsonObject};
+use crate::HistoryError;
+use crate::row_key::spelled_value;
 
 /// One changed row. `key`, `old` and `new` are JSON objects by column name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,7 +118,7 @@ pub fn columns(schema: &Schema, header: &TableHeader<'_>) -> Vec<String> {
     names
 }
 
-fn shadow_of(schema: &Schema, table: &str) -> Option<String> {
+pub fn shadow_of(schema: &Schema, table: &str) -> Option<String> {
     match &schema.table(table)?.kind {
         TableKind::Shadow { of } => Some(of.clone()),
         _ => None,
@@ -128,14 +129,8 @@ fn shadow_of(schema: &Schema, table: &str) -> Option<String> {
 pub fn row(table: &str, columns: &[String], header: &TableHeader<'_>, change: &Change<'_>) -> TableRow {
     debug_assert!(!table.starts_with(NULL_KEY_PREFIX), "the table, not the header's name for it");
     let object = |record: Record<'_>, wanted: &dyn Fn(usize) -> bool| {
-        let mut object = JsonObject::default();
-        for (n, value) in record.values().enumerate() {
-            let value: Option<Value<'_>> = value;
-            if let (Some(value), true) = (value, wanted(n)) {
-                object.add(&columns[n], &value);
-            }
-        }
-        object.finish()
+        let values = record.values().enumerate().filter(|(n, _)| wanted(*n));
+        json_object(values.filter_map(|(n, value)| Some((columns[n].as_str(), value?))))
     };
     let all = change.op != Op::Update;
     let side = |record: Option<Record<'_>>| record.map(|record| object(record, &|n| all || !header.is_key(n)));
@@ -147,6 +142,31 @@ pub fn row(table: &str, columns: &[String], header: &TableHeader<'_>, change: &C
         new: side(change.new),
         shadow_of: None,
     }
+}
+
+/// Returns a JSON object whose values are written by [`push_exact`].
+pub fn json_object<'v>(members: impl Iterator<Item = (&'v str, Value<'v>)>) -> String {
+    let mut out = "{".to_owned();
+    for (name, value) in members {
+        out.extend((out.len() > 1).then_some(','));
+        push_json(&mut out, &Value::text(name));
+        out.push(':');
+        push_exact(&mut out, &value);
+    }
+    out + "}"
+}
+
+/// Appends a value as JSON. A text becomes an object if its string would stand for a blob or an
+/// infinity, or if it is not UTF-8.
+pub fn push_exact(out: &mut String, value: &Value<'_>) {
+    let (start, content) = match (value, value.as_str()) {
+        (Value::Text(bytes), None) => (r#"{"text_bytes":"#, &Value::Blob(bytes.clone())),
+        (_, Some(text)) if spelled_value(text).is_some() => (r#"{"text":"#, value),
+        _ => return push_json(out, value),
+    };
+    out.push_str(start);
+    push_json(out, content);
+    out.push('}');
 }
 
 /// Passes the callback the rowid and the values of each row, omitting generated columns.

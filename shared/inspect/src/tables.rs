@@ -5,7 +5,7 @@ use std::sync::Arc;
 use maniac_base::{BranchId, Kind, Version};
 use maniac_follow::FOLLOWER;
 use maniac_history::HistoryError;
-use maniac_history::relations::{self, ChangesOf, Field, Point, Relation, Rows};
+use maniac_history::relations::{self, ChangesOf, Field, LogOf, Point, Relation, Rows};
 use maniac_monitor::{Failure, Query, StoreReader};
 use maniac_store::{Store, time_text};
 use serde_json::Value;
@@ -45,7 +45,12 @@ impl StoreTables {
             Query::Branches => (relations::BRANCHES, relations::branches(store)),
             Query::Log { branch, after, up_to } => {
                 let range = [after, up_to].map(|version| Some(Version(version as u64)));
-                (relations::LOG, relations::log(store, id(branch)?, range.into()))
+                (relations::LOG, relations::log(store, id(branch)?, LogOf { within: range.into(), ..LogOf::default() }))
+            }
+            Query::RowHistory { branch, table, key, after, limit } => {
+                let (_, head) = store.newest_snapshot(id(branch)?).map_err(failure)?;
+                let rows = relations::row_history(&head, table.to_owned(), key.to_owned(), Version(after as u64));
+                (relations::ROW_HISTORY, rows.map(|rows| -> Rows { Box::new(rows.take(limit as usize)) }))
             }
             Query::Changes { branch, version, limit } => {
                 let [from, to] = [version - 1, version].map(|version| Some(Point::Version(version)));

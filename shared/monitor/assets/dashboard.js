@@ -2,17 +2,18 @@
 
 import { html } from "./elements.js";
 import * as sections from "./sections.js";
+import { Timeline, timelineSection } from "./timeline.js";
 
 const POLL_INTERVAL_MS = 2000;
 const REQUEST_TIMEOUT_MS = 20000;
 
 const element = (id) => document.getElementById(id);
-const selection = { store: null, branch: "main", version: null };
+const selection = { store: null, branch: "main", version: null, row: null };
 /** The data from which each section was last built, as JSON. */
 const rendered = new Map();
 /** The last response to each path that is requested only when its arguments change. */
 const cached = new Map();
-let [isPaused, generation, timer] = [false, 0, null];
+let [isPaused, generation, timer, timeline] = [false, 0, null, null];
 
 async function get(path, parameters = {}) {
   // A page whose own URL has credentials may not fetch a URL that inherits them.
@@ -45,8 +46,15 @@ function render(id, build, ...data) {
   }
 }
 
-function select(changes) {
+/** Changes the selection, and scrolls to the section `target`, if any. */
+async function select(changes, target) {
   Object.assign(selection, changes);
+  await refresh();
+  if (target) element(target).scrollIntoView({ block: "nearest" });
+}
+
+function extendTimeline() {
+  timeline.span *= 4;
   refresh();
 }
 
@@ -66,7 +74,7 @@ function showOverview(overview) {
   render("tiers", sections.tiers, overview.tiers);
 }
 
-/** Fetches the selected store, its branch's recent versions, and the selected version's changes. */
+/** Fetches the selected store, its branch's versions, and the selected version and row. */
 async function loadStore() {
   const store = selection.store;
   const details = { branches: [], migrations: [], cluster: [], ...(store != null && (await get("store", { store }))) };
@@ -78,16 +86,24 @@ async function loadStore() {
   const head = isInUse && previous.store === store && previous.branch === branch ? previous.head : found?.head_version;
   const versions = found && (await getOnce("versions", { store, branch, head }));
   const changes = version && (await getOnce("changes", { store, branch, version }));
-  return { details, branch, version, versions, changes };
+  const row = version && selection.row;
+  const history = row && (await getOnce("row", { store, branch, version, ...row }));
+  if (timeline?.store !== store || timeline?.branch !== branch) timeline = new Timeline(store, branch);
+  const lanes = found && (await timeline.load(get, found.head_version));
+  return { details, branch, version, versions, changes, row, history, lanes };
 }
 
-function showStore(stores, { details, branch, version, versions, changes }) {
+function showStore(stores, { details, branch, version, versions, changes, row, history, lanes }) {
+  const selectVersion = (chosen) => select({ version: chosen === version ? null : chosen, row: null }, "changes");
+  const [file, kind] = [details.follower?.file, timeline?.versions.get(version)?.kind];
   element("store").hidden = !stores.length;
   render("chooser", sections.storeChooser, stores, selection.store, (store) => select({ store, branch: "main", version: null }));
   render("summary", sections.store, details);
+  render("timeline", timelineSection, lanes, branch, version, selectVersion, extendTimeline);
   render("branches", sections.branches, details.branches, branch, (branch) => select({ branch, version: null }));
-  render("versions", sections.versions, versions, branch, version, (chosen) => select({ version: chosen === version ? null : chosen }));
-  render("changes", sections.changes, changes, version);
+  render("versions", sections.versions, versions, branch, version, selectVersion);
+  render("changes", sections.changes, changes, { store: selection.store, file, branch, version, kind, row }, (row) => select({ row }, "row"));
+  render("row", sections.rowHistory, history, row, version, (version) => select({ version }));
   render("migrations", sections.migrations, details.migrations);
   render("bucket", sections.bucket, details.remote);
   render("cluster", sections.cluster, details.cluster);

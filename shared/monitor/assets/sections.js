@@ -2,7 +2,10 @@
 
 import { badge, bytes, choice, code, count, duration, facts, html, note, svg, table, time } from "./elements.js";
 
-const TONES = { Streaming: "good", Completed: "good", leader: "good", Error: "bad", Down: "bad", Detached: "bad", Failed: "bad" };
+const TONES = {
+  Streaming: "good", Completed: "good", leader: "good", Error: "bad", Down: "bad", Detached: "bad", Failed: "bad",
+  INSERT: "good", UPDATE: "warn", DELETE: "bad",
+};
 const MAX_BRANCHES = 200;
 const NEEDS_TOKEN = "The message may quote row values, so it is shown only if the dashboard has a token_file.";
 
@@ -140,26 +143,56 @@ export function branches(rows, selected, select) {
 
 export function versions(result, branch, selected, select) {
   if (result == null) return null;
-  const tables = (row) => Object.entries(JSON.parse(row.tables) ?? {}).map(([name, rows]) => `${name} (${count(rows) ?? "?"})`);
+  const signs = [["insert", "+"], ["update", "~"], ["delete", "−"]];
+  const counts = (of) => signs.map(([op, sign]) => of[op] && html("span", { class: TONES[op.toUpperCase()] }, ` ${sign}${count(of[op])}`));
+  const tables = (row) => Object.entries(JSON.parse(row.operations)).flatMap(([name, of], index) => [index > 0 && ", ", name, ...counts(of)]);
   return [heading(`Recent versions of ${branch}`), result.error != null ? note(result.error) : table("Versions", result, {
     Version: (row) => choice("version", row.version, selected, select),
     "Time (UTC)": (row) => time(row.time),
     Kind: (row) => row.kind,
-    "Changed rows": (row) => tables(row).join(", "),
+    "Changed rows": (row) => [...tables(row), row.estimated > 0 && " (estimated)"],
   })];
 }
 
-export function changes(result, version) {
+const shellWord = (text) => (/^[\w./:=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+
+/** Returns the command that previews the revert of a version. */
+function undo({ store, file, branch, version, kind }) {
+  if (kind?.startsWith("branch") || store.includes("://")) return [];
+  const isFollowed = file != null && branch === "main";
+  const words = ["maniac", "revert", store === `${file}.maniac` ? file : store, String(version)];
+  if (!isFollowed) words.push(`--branch=${branch}`, "--dry-run");
+  return [
+    note(`This command shows what undoing the version would do. ${isFollowed ? "Add --apply" : "Remove --dry-run"} to undo it.`),
+    kind === "resync" && html("p", { class: "warn" }, "This version may stand for several transactions."),
+    html("code", { class: "command" }, words.map(shellWord).join(" ")),
+  ];
+}
+
+export function changes(result, selection, selectRow) {
   if (result == null) return null;
-  const title = heading(`Changes of version ${version}`);
+  const title = [heading(`Changes of version ${selection.version}`), ...undo(selection)];
   if (result.error != null || !result.rows.length) return [title, note(result.error ?? "This version changes no rows.")];
+  const key = ({ table_name: table, key }) =>
+    key?.endsWith("}") ? choice(`row ${table}`, key, selection.row?.table === table && selection.row.key, () => selectRow({ table, key })) : code(key);
   return [title, table("Changes", result.rows, {
     Table: (row) => row.table_name,
-    Operation: (row) => row.op,
-    Key: (row) => code(row.key),
+    Operation: (row) => state(row.op),
+    Key: key,
     Old: (row) => code(row.old),
     New: (row) => code(row.new),
-  }), result.has_more && note("Only the first changes are listed. maniac_changes has all of them.")];
+  }), result.has_more && note("Only the first changes are listed. maniac show prints all of them.")];
+}
+
+export function rowHistory(result, row, selected, select) {
+  if (result == null) return null;
+  return [heading(`History of ${row.table} ${row.key}`), result.error != null ? note(result.error) : table("History", result.rows, {
+    Version: (change) => choice("change", change.version, selected, select),
+    "Time (UTC)": (change) => time(change.time),
+    Operation: (change) => state(change.op),
+    Old: (change) => code(change.old),
+    New: (change) => code(change.new),
+  }), result.has_more && note("Only the latest changes are listed. maniac_row_history has all of them.")];
 }
 
 export function migrations(rows) {

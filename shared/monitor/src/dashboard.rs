@@ -21,12 +21,13 @@ pub const DEFAULT_PORT: u16 = 9477;
 const MAX_LISTED: usize = 50;
 
 /// The path, the media type and the content of the page's files.
-const ASSETS: [(&str, &str, &str); 6] = [
+const ASSETS: [(&str, &str, &str); 7] = [
     ("", "text/html; charset=utf-8", include_str!("../assets/index.html")),
     ("dashboard.css", "text/css; charset=utf-8", include_str!("../assets/dashboard.css")),
     ("dashboard.js", "text/javascript; charset=utf-8", include_str!("../assets/dashboard.js")),
     ("elements.js", "text/javascript; charset=utf-8", include_str!("../assets/elements.js")),
     ("sections.js", "text/javascript; charset=utf-8", include_str!("../assets/sections.js")),
+    ("timeline.js", "text/javascript; charset=utf-8", include_str!("../assets/timeline.js")),
     ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
 ];
 
@@ -45,6 +46,7 @@ const MIRROR_COLUMNS: &[&str] = &[
     "flushed_version",
     "unflushed_rows",
 ];
+const TIMELINE_COLUMNS: &[&str] = &["version", "time", "kind", "estimated", "operations"];
 const PUBLISHER_COLUMNS: &[&str] = &["publisher", "version", "lag_ms", "events", "error_kind"];
 const MIGRATION_COLUMNS: &[&str] = &["name", "branch", "state", "percent", "lag_versions", "lag_ms", "cutover_version"];
 
@@ -72,8 +74,10 @@ impl Dashboard {
             ["api", "overview"] => Ok(self.overview(request)),
             ["api", "store"] => self.store(request).map(|store| details(&*store, request.is_authenticated)),
             ["api", "versions"] => self.store(request).and_then(|store| versions::recent(&*store, branch(request))),
+            ["api", "timeline"] => self.timeline(request),
+            ["api", "row"] if request.is_authenticated => self.row_history(request),
             ["api", "changes"] if request.is_authenticated => self.changes(request),
-            ["api", "changes"] => return Response::text(403, "Row values are shown only with a token_file."),
+            ["api", "changes" | "row"] => return Response::text(403, "Row values are shown only with a token_file."),
             ref path => {
                 return match ASSETS.iter().find(|(name, ..)| *name == path.join("/")) {
                     Some((_, media_type, content)) => Response::new(200, media_type, *content),
@@ -148,11 +152,26 @@ impl Dashboard {
         store.ok_or_else(|| Failure::new(Kind::NotFound, format!("this process has no store '{location}'")))
     }
 
+    fn timeline(&self, request: &Request) -> Result<Value, Failure> {
+        let (after, up_to) = (integer(request, "after", 0)?, integer(request, "up_to", 0)?);
+        let rows = versions::range(&*self.store(request)?, branch(request), after, up_to)?;
+        Ok(rows.iter().map(|row| project(row, TIMELINE_COLUMNS)).collect())
+    }
+
     fn changes(&self, request: &Request) -> Result<Value, Failure> {
-        let version = request.parameter("version").and_then(|text| text.parse().ok()).filter(|version| *version > 0);
-        let version = version.ok_or_else(|| Failure::new(Kind::Input, "version must be a positive integer"))?;
+        let version = integer(request, "version", 1)?;
         versions::changes(&*self.store(request)?, branch(request), version)
     }
+
+    fn row_history(&self, request: &Request) -> Result<Value, Failure> {
+        let [table, key] = ["table", "key"].map(|name| request.parameter(name).unwrap_or_default());
+        versions::row_history(&*self.store(request)?, branch(request), table, key)
+    }
+}
+
+fn integer(request: &Request, name: &str, min: i64) -> Result<i64, Failure> {
+    let number = request.parameter(name).and_then(|text| text.parse().ok()).filter(|number| *number >= min);
+    number.ok_or_else(|| Failure::new(Kind::Input, format!("{name} must be an integer of at least {min}")))
 }
 
 fn branch(request: &Request) -> &str {

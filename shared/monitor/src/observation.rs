@@ -37,6 +37,14 @@ pub enum Query<'a> {
         after: i64,
         up_to: i64,
     },
+    /// The last `limit` changes of one row after a version, newest first.
+    RowHistory {
+        branch: &'a str,
+        table: &'a str,
+        key: &'a str,
+        after: i64,
+        limit: u32,
+    },
     /// The first `limit` changes of one version.
     Changes {
         branch: &'a str,

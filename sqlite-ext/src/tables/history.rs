@@ -1,7 +1,9 @@
 //! The tables that read a branch's history: its versions, changes, events, differences and schema.
 
-use maniac_history::relations::{self, ChangesOf, EventsOf, Point, Rows};
+use maniac_base::Version;
+use maniac_history::relations::{self, ChangesOf, EventsOf, LogOf, Point, Rows};
 use maniac_history::{HistoryError, Stream};
+use maniac_store::Snapshot;
 use rusqlite::types::Value;
 use rusqlite::vtab::IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_EQ;
 
@@ -10,14 +12,64 @@ use crate::errors::{VfsError, VfsResult};
 use crate::session::Session;
 
 pub const LOG: TableFunction = TableFunction {
-    arguments: &[("branch", "TEXT")],
+    arguments: &[
+        ("branch", "TEXT"),
+        ("only_table", "TEXT"),
+        ("only_key", ""),
+        ("only_op", "TEXT"),
+        ("since", ""),
+        ("until", ""),
+    ],
     filters: &VERSION_FILTERS,
     ..TableFunction::new(relations::LOG, log)
 };
 
 fn log(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     let branch = database.branch_named(arguments.text("branch")?.as_deref())?;
-    Ok(relations::log(database.store(), branch, versions_within(arguments.filters()))?)
+    let of = LogOf {
+        table: arguments.text("only_table")?,
+        key: arguments.key("only_key"),
+        op: arguments.text("only_op")?,
+        since: arguments.point("since")?,
+        until: arguments.point("until")?,
+        within: versions_within(arguments.filters()),
+    };
+    Ok(relations::log(database.store(), branch, of)?)
+}
+
+pub const BLAME: TableFunction = TableFunction {
+    arguments: &[("only_table", "TEXT"), ("only_key", ""), ("to_version", "")],
+    required: 2,
+    ..TableFunction::new(relations::BLAME, |session, arguments| of_row(session, arguments, relations::blame))
+};
+
+pub const ROW_HISTORY: TableFunction = TableFunction {
+    relation: relations::ROW_HISTORY,
+    filters: &VERSION_FILTERS,
+    rows: |session, arguments| {
+        let after = versions_within(arguments.filters()).0.unwrap_or(Version(0));
+        of_row(session, arguments, |at, table, key| relations::row_history(at, table, key, after))
+    },
+    ..BLAME
+};
+
+fn of_row(
+    session: &mut Session,
+    arguments: &Arguments,
+    read: impl FnOnce(&Snapshot, String, String) -> Result<Rows, HistoryError>,
+) -> VfsResult<Rows> {
+    let row = arguments.text("only_table")?.zip(arguments.key("only_key"));
+    let (table, key) = row.ok_or_else(|| VfsError::input("a table and a key are required"))?;
+    Ok(read(&snapshot(session, arguments.point("to_version")?)?, table, key)?)
+}
+
+/// Returns the snapshot at a point, or else the one that this connection sees.
+fn snapshot(Session { database, .. }: &mut Session, point: Option<Point>) -> VfsResult<Snapshot> {
+    let point = match point {
+        Some(point) => point,
+        None => Point::Version(database.version()?.0 as i64),
+    };
+    Ok(point.snapshot(database.store(), database.branch())?)
 }
 
 pub const CHANGES: TableFunction = TableFunction {
@@ -71,28 +123,42 @@ fn events(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsR
 }
 
 pub const DIFF: TableFunction = TableFunction {
-    arguments: &[("from_version", ""), ("to_version", ""), ("only_table", "TEXT")],
+    arguments: &[("from_version", ""), ("to_version", ""), ("only_table", "TEXT"), ("only_key", "")],
     required: 1,
     filters: &[(0, SQLITE_INDEX_CONSTRAINT_EQ)],
     ..TableFunction::new(relations::DIFF, diff)
 };
 
-/// Returns the differences. `to_version` defaults to the version that this connection sees.
-fn diff(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
+pub const DIFF_SQL: TableFunction = TableFunction {
+    arguments: &[("from_version", ""), ("to_version", ""), ("only_table", "TEXT")],
+    required: 1,
+    ..TableFunction::new(relations::DIFF_SQL, diff_sql)
+};
+
+/// Returns the snapshots at `from_version` and `to_version`.
+fn compared(session: &mut Session, arguments: &Arguments) -> VfsResult<[Snapshot; 2]> {
     let Some(from) = arguments.point("from_version")? else {
         let message = "from_version is required: give a branch, version, time or tag";
         return Err(VfsError::input(message));
     };
-    let to = match arguments.point("to_version")? {
-        Some(to) => to,
-        None => Point::Version(database.version()?.0 as i64),
-    };
+    Ok([snapshot(session, Some(from))?, snapshot(session, arguments.point("to_version")?)?])
+}
+
+fn diff_sql(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
+    let [from, to] = compared(session, arguments)?;
+    Ok(relations::diff_sql(&from, &to, arguments.text("only_table")?)?)
+}
+
+fn diff(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
+    let [from, to] = compared(session, arguments)?;
+    if let Some(key) = arguments.key("only_key") {
+        return Ok(relations::row_diff(&from, &to, arguments.text("only_table")?, key)?);
+    }
     let (only, is_filter) = match (arguments.text("only_table")?, &arguments.filters()[0]) {
         (None, Value::Text(table)) => (Some(table.clone()), true),
         (only, _) => (only, false),
     };
-    let (store, branch) = (database.store(), database.branch());
-    match relations::diff(&from.snapshot(store, branch)?, &to.snapshot(store, branch)?, only) {
+    match relations::diff(&from, &to, only) {
         // A WHERE clause may compare `table_name` with any text.
         Err(HistoryError::NoSuchTable { .. }) if is_filter => Ok(Box::new(std::iter::empty())),
         rows => Ok(rows?),

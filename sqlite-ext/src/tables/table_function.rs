@@ -274,6 +274,17 @@ impl Arguments {
         }
     }
 
+    /// Reads the key of a row, in the form that `RowKey` parses.
+    pub fn key(&self, name: &str) -> Option<String> {
+        match self.named(name) {
+            Value::Null => None,
+            Value::Integer(number) => Some(number.to_string()),
+            Value::Real(number) => Some(format!("{number:?}")),
+            Value::Text(text) => Some(text.clone()),
+            Value::Blob(bytes) => Some(maniac_history::sql_literal(&maniac_base::Value::Blob(bytes.into()))),
+        }
+    }
+
     fn named(&self, name: &str) -> &Value {
         &self.values[self.declared.iter().position(|(known, _)| *known == name).expect("a declared argument")]
     }

@@ -105,7 +105,7 @@ impl Iterator for Changes {
     }
 }
 
-fn changed(version: Version, time_ms: i64, row: TableRow) -> Row {
+pub(super) fn changed(version: Version, time_ms: i64, row: TableRow) -> Row {
     let TableRow { table, op, key, old, new, shadow_of } = row;
     vec![
         Field::count(version.0),

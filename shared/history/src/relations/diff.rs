@@ -5,7 +5,8 @@ use std::sync::Arc;
 use maniac_base::{BranchId, Version};
 use maniac_store::{Snapshot, Store, VersionRef};
 
-use super::{Field, Relation, Rows, Type};
+use super::{Field, Relation, Row, Rows, Type};
+use crate::row_probe::RowProbe;
 use crate::schemas::sound_schema_of;
 use crate::{HistoryError, TableRow, difference_rows};
 
@@ -86,11 +87,23 @@ pub fn diff(from: &Snapshot, to: &Snapshot, only: Option<String>) -> Result<Rows
     {
         return Err(HistoryError::NoSuchTable { name, from: from.version(), to: version });
     }
-    Ok(Box::new(rows.map(move |row| {
-        let TableRow { table, op, key, old, new, shadow_of } = row?;
-        let (old, new, shadow_of) = (old.into(), new.into(), shadow_of.into());
-        Ok(vec![Field::Text(table), Field::text(op.name()), Field::Text(key), old, new, shadow_of])
-    })))
+    Ok(Box::new(rows.map(|row| row.map(fields))))
+}
+
+/// Returns the difference of one row. `key` has a form that [`RowKey`](crate::RowKey) parses.
+///
+/// # Errors
+/// `BadFilter` without a table, and `BadKey` if the key does not fit it. Also fails like [`diff`].
+pub fn row_diff(from: &Snapshot, to: &Snapshot, table: Option<String>, key: String) -> Result<Rows, HistoryError> {
+    let mut probe = RowProbe::new(to, table.ok_or(HistoryError::BadFilter("a key needs a table"))?, key)?;
+    match probe.compare(from, to)? {
+        Some(step) => Ok(Box::new(step.change().map(fields).into_iter().map(Ok))),
+        None => Err(HistoryError::NoSuchTable { name: probe.table, from: from.version(), to: to.version() }),
+    }
+}
+
+fn fields(TableRow { table, op, key, old, new, shadow_of }: TableRow) -> Row {
+    vec![Field::Text(table), Field::text(op.name()), Field::Text(key), old.into(), new.into(), shadow_of.into()]
 }
 
 fn has_table(snapshot: &Snapshot, name: &str) -> Result<bool, HistoryError> {

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Value, Version};
-use maniac_store::{Entry, EntryKind, Store, StoreError};
+use maniac_store::{EntryKind, Store, StoreError, VersionRef};
+use serde_json::json;
 
-use super::{Field, Relation, Row, Rows, Type};
-use crate::counts::Counts;
-use crate::{HistoryError, JsonObject, entries};
+use super::{Field, Point, Relation, Row, Rows, Type};
+use crate::log_search::{LogSearch, ROW_OPERATIONS, Summary};
+use crate::{HistoryError, JsonObject};
 
 /// The declaration of `maniac_log`.
 pub const LOG: Relation = Relation {
@@ -21,36 +22,90 @@ pub const LOG: Relation = Relation {
         ("rows", Type::Integer),
         ("pages", Type::Integer),
         ("bytes", Type::Integer),
+        ("inserts", Type::Integer),
+        ("updates", Type::Integer),
+        ("deletes", Type::Integer),
+        ("schema_changes", Type::Integer),
+        ("estimated", Type::Integer),
+        ("operations", Type::Text),
     ],
 };
 
-/// Returns the retained entries between an exclusive and an inclusive bound, both optional.
+/// Selects versions. The default selects all.
+#[derive(Clone, Debug, Default)]
+pub struct LogOf {
+    /// A table whose rows or schema objects have changed.
+    pub table: Option<String>,
+    /// The [key](crate::RowKey) of a changed row of that table.
+    pub key: Option<String>,
+    /// The kinds of that change, separated by commas: `insert`, `update`, `delete` or `schema`.
+    pub op: Option<String>,
+    /// The first time, or the version or tag after which the log starts.
+    pub since: Option<Point>,
+    /// The last time, version or tag.
+    pub until: Option<Point>,
+    /// Further bounds on the versions: the first is exclusive, and the second inclusive.
+    pub within: (Option<Version>, Option<Version>),
+}
+
+/// Returns the selected entries, as far as they are retained.
 ///
 /// # Errors
-/// `Store` if the branch does not exist or its log cannot be read.
-pub fn log(
-    store: &Arc<Store>,
-    branch: BranchId,
-    (after, up_to): (Option<Version>, Option<Version>),
-) -> Result<Rows, HistoryError> {
-    let mut after = after.unwrap_or(Version(0));
-    let (first, mut entries) = loop {
-        let mut entries = entries(store, branch, after)?;
-        if let Some(up_to) = up_to {
-            entries = entries.up_to(up_to);
-        }
-        match entries.next_counted() {
+/// `BadFilter` or `BadKey` if a condition is invalid. `Store` if the branch or a tag does not exist,
+/// or the log cannot be read.
+pub fn log(store: &Arc<Store>, branch: BranchId, of: LogOf) -> Result<Rows, HistoryError> {
+    let search = LogSearch::new(store, branch, of.table, of.op.as_deref())?;
+    let since = match of.since.map(|point| bound(store, branch, &point, 1)).transpose() {
+        Err(HistoryError::Store(StoreError::HistoryPruned { .. })) => None,
+        since => since?,
+    };
+    let until = of.until.map(|point| bound(store, branch, &point, 0)).transpose()?;
+    let mut after = since.max(of.within.0).unwrap_or(Version(0));
+    let up_to = until.into_iter().chain(of.within.1).min().unwrap_or(Version(u64::MAX));
+    loop {
+        let mut found = match of.key.clone() {
+            Some(key) => search.clone().by_key(key, after, up_to)?,
+            None => search.clone().by_table(after, up_to)?,
+        };
+        match found.next() {
             Some(Err(HistoryError::Store(StoreError::HistoryPruned { oldest, .. }))) if oldest > after => {
                 after = oldest
             }
-            first => break (first, entries),
+            first => return Ok(Box::new(first.into_iter().chain(found).map(|summary| Ok(row(&summary?))))),
         }
-    };
-    let entries = first.into_iter().chain(std::iter::from_fn(move || entries.next_counted()));
-    Ok(Box::new(entries.map(|entry| entry.map(|(entry, counts)| row(&entry, &counts)))))
+    }
 }
 
-fn row(entry: &Entry, counts: &Counts) -> Row {
+/// Resolves a bound. A time is moved back by `earlier_ms`, and may lie outside the history.
+fn bound(store: &Arc<Store>, branch: BranchId, point: &Point, earlier_ms: i64) -> Result<Version, HistoryError> {
+    let Point::Text(text) = point else { return point.version(store, branch) };
+    let VersionRef::Time(ms) = VersionRef::parse(text)? else { return point.version(store, branch) };
+    match store.refs().resolve(branch, VersionRef::Time(ms.saturating_sub(earlier_ms))) {
+        Err(StoreError::BeforeHistory { .. }) => Ok(Version(0)),
+        Err(StoreError::Future { .. }) => Ok(store.head()),
+        version => Ok(version?),
+    }
+}
+
+/// Returns the changes by table, such as `{"t":{"delete":2,"schema":["drop index i"]}}`.
+fn operations(Summary { counts, objects, .. }: &Summary) -> String {
+    let mut tables = json!({});
+    for (table, rows) in &counts.tables {
+        let counted = ROW_OPERATIONS.into_iter().map(|(name, op)| (name, rows.of(op)));
+        tables[table] = counted.filter(|(_, rows)| *rows > 0).collect();
+    }
+    for object in objects {
+        match &mut tables[&object.table]["schema"] {
+            serde_json::Value::Array(list) => list.push(json!(object.summary)),
+            absent => *absent = json!([object.summary]),
+        }
+    }
+    // The order must not depend on the features with which a host has built serde_json.
+    tables.sort_all_objects();
+    tables.to_string()
+}
+
+fn row(summary @ Summary { entry, counts, objects }: &Summary) -> Row {
     let kind = match (entry.kind, entry.schema.is_empty()) {
         (EntryKind::Transaction, _) if !entry.unreadable.is_empty() => "unreadable",
         (EntryKind::Transaction, _) if entry.is_resync => "resync",
@@ -68,20 +123,28 @@ fn row(entry: &Entry, counts: &Counts) -> Row {
         (EntryKind::Membership, _) => "membership",
         (EntryKind::Blank, _) => "blank",
     };
-    let rows: u64 = counts.iter().flatten().map(|(_, rows)| rows).sum();
+    let sums = ROW_OPERATIONS.map(|(_, op)| counts.tables.iter().map(|(_, rows)| rows.of(op)).sum::<u64>());
+    let count = |rows: u64| if entry.unreadable.is_empty() { Field::count(rows) } else { Field::Null };
+    let [inserts, updates, deletes] = sums.map(count);
     let mut tables = JsonObject::default();
-    counts.iter().flatten().for_each(|(table, rows)| tables.add(table, &Value::Integer(*rows as i64)));
+    counts.tables.iter().for_each(|(table, rows)| tables.add(table, &Value::Integer(rows.total() as i64)));
     // The number of changed rows is unknown for an unreadable table.
     let unreadable = || entry.unreadable.iter();
     unreadable().filter_map(|unreadable| unreadable.table.as_ref()).for_each(|table| tables.add(table, &Value::Null));
-    let none = counts.is_none() || unreadable().any(|unreadable| unreadable.table.is_none());
+    let none = counts.is_estimate || unreadable().any(|unreadable| unreadable.table.is_none());
     vec![
         Field::count(entry.version.0),
         Field::Time(entry.time_ms),
         Field::text(kind),
         if none { Field::Null } else { Field::Text(tables.finish()) },
-        if counts.is_some() && entry.unreadable.is_empty() { Field::count(rows) } else { Field::Null },
+        if counts.is_estimate { Field::Null } else { count(sums.iter().sum()) },
         Field::count(entry.pages.len() as u64),
         Field::count(entry.bytes),
+        inserts,
+        updates,
+        deletes,
+        Field::count(objects.len() as u64),
+        Field::count(counts.is_estimate),
+        Field::Text(operations(summary)),
     ]
 }

@@ -1,0 +1,88 @@
+//! Parses the key by which a user names one row.
+
+use maniac_base::Value;
+use maniac_changeset::{Change, ROWID_COLUMN, TableHeader, Target};
+use maniac_sqlite_format::{Affinity, KeyForm, Table};
+use serde_json::Value as Json;
+
+use crate::HistoryError;
+
+/// The key of a row. It compares exactly, whatever the collation of its columns.
+#[derive(Clone, Debug)]
+pub struct RowKey {
+    /// The values in the order of the primary key, or the rowid.
+    pub(crate) values: Vec<Value<'static>>,
+    /// True if the rowid stands in for a declared key that contains NULL.
+    pub(crate) null_key: bool,
+}
+
+impl RowKey {
+    /// Parses a bare value, a JSON array in the order of the primary key, or a JSON object as in the
+    /// `key` of `maniac_diff`. The columns' affinities apply.
+    ///
+    /// # Errors
+    /// `BadKey` unless the text has one value for each column of the key.
+    pub fn parse(text: &str, table: &Table) -> Result<RowKey, HistoryError> {
+        let json = serde_json::from_str(text).unwrap_or(Json::Null);
+        let null_key = table.key_form() == KeyForm::Declared { nullable: true } && json.get(ROWID_COLUMN).is_some();
+        let declared = table.key_columns().into_iter().map(|index| &table.columns[index]);
+        let columns: Vec<_> = match null_key || table.key.is_empty() {
+            true => vec![(ROWID_COLUMN, Affinity::Integer)],
+            false => declared.map(|column| (column.name.as_str(), column.affinity)).collect(),
+        };
+        let values: Option<Vec<_>> = match &json {
+            Json::Array(values) => values.iter().map(value).collect(),
+            Json::Object(members) if members.len() != columns.len() => None,
+            Json::Object(members) => {
+                let member = |name| members.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+                columns.iter().map(|(name, _)| value(member(name)?.1)).collect()
+            }
+            Json::Number(_) if columns[0].1 != Affinity::Text => value(&json).map(|value| vec![value]),
+            Json::String(quoted) => Some(vec![string(quoted)]),
+            _ => Some(vec![string(text)]),
+        };
+        let Some(values) = values.filter(|values| values.len() == columns.len()) else {
+            let columns = columns.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
+            return Err(HistoryError::BadKey { table: table.name.clone(), columns });
+        };
+        let values = values.into_iter().zip(columns).map(|(value, (_, affinity))| affinity.apply(value)).collect();
+        Ok(RowKey { values, null_key })
+    }
+
+    /// Returns true if a change of the key's table concerns this row.
+    pub fn matches(&self, header: &TableHeader<'_>, change: &Change<'_>) -> bool {
+        let mut key: Vec<_> = header.key.iter().zip(change.keyed().values()).filter(|(at, _)| **at != 0).collect();
+        key.sort_by_key(|(position, _)| **position);
+        Target::of(header).null_key == self.null_key && key.iter().flat_map(|(_, value)| value).eq(&self.values)
+    }
+}
+
+fn value(json: &Json) -> Option<Value<'static>> {
+    match json {
+        Json::Number(number) => number.as_i64().map(Value::Integer).or_else(|| number.as_f64().map(Value::Real)),
+        Json::String(text) => Some(string(text)),
+        _ => match json["text"].as_str() {
+            Some(text) => Some(Value::text(text).into_owned()),
+            None => Some(Value::Text(blob(json["text_bytes"].as_str()?)?.into())),
+        },
+    }
+}
+
+fn string(text: &str) -> Value<'static> {
+    spelled_value(text).unwrap_or_else(|| Value::text(text).into_owned())
+}
+
+/// Returns the blob or the infinity that a JSON string stands for, if any.
+pub(crate) fn spelled_value(text: &str) -> Option<Value<'static>> {
+    match text {
+        "Infinity" => Some(Value::Real(f64::INFINITY)),
+        "-Infinity" => Some(Value::Real(f64::NEG_INFINITY)),
+        _ => blob(text).map(|bytes| Value::Blob(bytes.into())),
+    }
+}
+
+fn blob(literal: &str) -> Option<Vec<u8>> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    let pairs = literal.strip_prefix("x'")?.strip_suffix('\'')?.as_bytes().chunks(2);
+    pairs.map(|pair| Some((digit(&pair[0])? * 16 + digit(pair.get(1)?)?) as u8)).collect()
+}
