@@ -204,6 +204,13 @@ def branch(writer, analyst):
     say(f"   the mirror of main still has its {in_lake:,} flights")
 
 
+def maniac(*arguments):
+    say(f"   $ maniac {shlex.join(arguments)}")
+    printed = subprocess.run([ROOT / "dist/bin/maniac", *arguments], cwd=PLACE, check=True, stdout=subprocess.PIPE, text=True).stdout
+    indented(printed)
+    return printed
+
+
 def follow_plain_file(writer, analyst):
     writer.run("SELECT maniac_export('app.db');")
     application = Shell("sqlite3", "-batch", "-init", "/dev/null", "app.db", cwd=PLACE)
@@ -211,18 +218,23 @@ def follow_plain_file(writer, analyst):
     rows = number(application, "SELECT count(*) FROM flights;")
     with step(f"CALL maniac_attach('app.db'): a store and a mirror of {rows:,} rows"):
         analyst.run("CALL maniac_attach('app.db');")
-    before = str(number(analyst, "SELECT max(version) FROM maniac_log('app.db');"))
+    maniac("query", "app.db", "SELECT count(*) AS flights FROM flights WHERE carrier = 'HA'")
+    heading("A mistake, found and undone while the application runs")
     mistake = "DELETE FROM flights WHERE carrier = 'HA';"
     say(f"   sqlite3 without any extension> {mistake}")
     committed = commit(application, mistake)
     delay = seconds_until(analyst, committed, "SELECT count(*) FROM app.flights WHERE carrier = 'HA';", 0)
-    say(f"   DuckDB showed it {delay * 1000:.0f} ms after the commit, and the history still has the rows:")
-    for arguments in ["log", "app.db", "-n", "1"], ["sql", "app.db", "--at", before, "SELECT count(*) FROM flights"]:
-        say(f"   $ maniac {shlex.join(arguments)}")
-        printed = subprocess.run([ROOT / "dist/bin/maniac", *arguments], cwd=PLACE, check=True, stdout=subprocess.PIPE, text=True).stdout
-        indented(printed)
-    if printed.split()[-1] != str(rows):
-        raise Failed(f"version {before} does not have the file's {rows} rows")
+    say(f"   DuckDB showed it {delay * 1000:.0f} ms after the commit")
+    later = "INSERT INTO flights(carrier, flight) VALUES ('UA', 9999);"
+    say(f"   sqlite3 without any extension> {later}")
+    application.run(later)
+    version = maniac("log", "app.db", "--op", "delete", "--since", "10 minutes ago").split()[0]
+    maniac("show", "app.db", version, "--table", "flights", "--key", "163")
+    maniac("revert", "app.db", version, "--apply")
+    if number(application, "SELECT count(*) FROM flights;") != rows + 1:
+        raise Failed(f"the file does not have its {rows} flights and the later one")
+    seconds_until(analyst, time.perf_counter(), "SELECT count(*) FROM app.flights;", rows + 1)
+    say(f"   the application and DuckDB have all {rows:,} flights again, and the later one")
     application.close()
 
 

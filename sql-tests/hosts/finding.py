@@ -148,9 +148,8 @@ def on_terminal(width, *arguments):
     reader, writer = pty.openpty()
     fcntl.ioctl(writer, termios.TIOCSWINSZ, struct.pack("4H", 24, width, 0, 0))
     environment = os.environ | {"TERM": "xterm", "COLUMNS": "", "NO_COLOR": ""}
-    subprocess.run([MANIAC, *arguments], stdout=writer, env=environment, check=True)
-    os.write(writer, b"\0")
-    return b"".join(iter(lambda: os.read(reader, 1), b"\0")).decode()
+    with subprocess.Popen(["sh", "-c", r'"$@"; printf "\0"', "-", MANIAC, *arguments], stdout=writer, env=environment):
+        return b"".join(iter(lambda: os.read(reader, 1), b"\0")).decode()
 
 
 def terminal_diffs():
@@ -166,6 +165,8 @@ def terminal_diffs():
         assert all(sum(1 + (unicodedata.east_asian_width(c) == "W") for c in line) <= width for line in text.splitlines()), text
     assert all(part in text for part in ('before" (507 characters)', 'after"', "(9000 bytes)", r'v="\u0007"  w=NULL', "f_content: 1")), text
     assert "\x1b" not in maniac("show", STORE, 2)
+    commit(f"CREATE TABLE many(id INTEGER PRIMARY KEY); INSERT INTO many SELECT value FROM json_each('{list(range(130))}')")
+    assert "and 30 more" in on_terminal(72, "show", STORE, "3") and maniac("show", STORE, 3).count("+ id=") == 130
 
 
 def dump(db):

@@ -5,7 +5,8 @@
 //! started as the pages say. A page with more sessions names them: ```` ```sql sqlite two ````. A
 //! ```` ```text ```` block right after one is what that one prints at its end, and ```` ```text
 //! error ```` what it prints to standard error, which is nothing otherwise. A ```` ```sh run ````
-//! block goes to a shell that has the `maniac` command.
+//! block goes to a shell that has the `maniac` command. A ```` ```sh service ```` block is one such
+//! command, which runs until the end of the page. The times of commits are not compared.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -62,6 +63,11 @@ fn without_lines(stderr: &str) -> String {
     stderr.trim().lines().map(|line| one(line) + "\n").collect()
 }
 
+fn without_times(text: &str) -> String {
+    let is_time = |word: &str| word.len() == "2026-05-01T12:00:00.000Z".len() && word.ends_with('Z');
+    text.split(' ').map(|word| if is_time(word) { "TIME" } else { word }).collect::<Vec<_>>().join(" ")
+}
+
 fn link(directory: &Path, name: &str, target: &Path) {
     std::os::unix::fs::symlink(target, directory.join(name)).unwrap();
 }
@@ -89,7 +95,7 @@ fn run(page: &str) -> usize {
     let start = |program: &Path, arguments: &[&str]| Process::spawn(program, arguments, directory.path(), &[]).unwrap();
     let mut sessions: BTreeMap<&str, Process> = BTreeMap::new();
 
-    let mut compared = 0;
+    let (mut compared, mut services) = (0, Vec::new());
     for (at, block) in blocks.iter().enumerate() {
         let location = format!("{page}:{}", block.line);
         let printed = if let Some(name) = block.label.strip_prefix("sql ") {
@@ -99,6 +105,12 @@ fn run(page: &str) -> usize {
                 _ => panic!("{location}: no program is called {name}"),
             });
             paste(session, &location, block)
+        } else if block.label == "sh service" {
+            let script = format!("PATH=$PWD/dist/bin:$PATH\nexec 2>&1 {}", block.text);
+            let mut service = start("sh".as_ref(), &["-ec", &script]);
+            let printed = service.exchange("", "maniac: info:", TIMEOUT).unwrap();
+            services.push(service);
+            printed
         } else if block.label == "sh run" {
             let script = format!("PATH=$PWD/dist/bin:$PATH\n{}", block.text);
             let (status, printed) = start("sh".as_ref(), &["-ec", &script]).finish(TIMEOUT).unwrap();
@@ -114,7 +126,8 @@ fn run(page: &str) -> usize {
             // Only the end: a CALL before the query prints a table of its own.
             let end = printed.stdout.trim_end().lines().rev().take(shown.text.lines().count()).collect::<Vec<_>>();
             let end: String = end.into_iter().rev().map(|line| format!("{line}\n")).collect();
-            assert_eq!(end, shown.text, "{page}:{}: what is printed (left), what is shown", shown.line);
+            let (end, expected) = (without_times(&end), without_times(&shown.text));
+            assert_eq!(end, expected, "{page}:{}: what is printed (left), what is shown", shown.line);
             compared += 1;
         }
     }
@@ -134,6 +147,11 @@ fn run(page: &str) -> usize {
 #[test]
 fn readme() {
     assert_eq!(run("README.md"), 2);
+}
+
+#[test]
+fn history() {
+    assert_eq!(run("docs/history.md"), 4);
 }
 
 #[test]

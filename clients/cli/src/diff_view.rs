@@ -6,6 +6,8 @@
 //! ~ id=1  amount: 20.0 -> 0.0
 //! ```
 
+use std::io::{IsTerminal, stdout};
+
 use serde_json::Value;
 use sqlite_maniac::rusqlite::{self, Params, Row};
 
@@ -18,6 +20,8 @@ use crate::terminal::{Span, Style, Terminal, prefix, width_of};
 /// The name, the sign and the colour of each operation.
 const OPERATIONS: [(&str, &str, Style); 3] =
     [("INSERT", "+", Style::Green), ("UPDATE", "~", Style::Yellow), ("DELETE", "-", Style::Red)];
+/// A terminal gets this many rows of each table.
+const MAX_ROWS: u64 = 100;
 const INDENT: usize = 4;
 /// The widest value outside a key.
 const MAX_VALUE_WIDTH: usize = 80;
@@ -47,13 +51,13 @@ pub fn print_stat(output: Output, session: &Session, sql: &str, parameters: impl
 }
 
 /// A row of `maniac_diff`. `key`, `old` and `new` are JSON objects.
-pub struct RowChange {
-    pub table: String,
-    pub op: String,
-    pub key: Option<String>,
-    pub old: Option<String>,
-    pub new: Option<String>,
-    pub shadow_of: Option<String>,
+struct RowChange {
+    table: String,
+    op: String,
+    key: Option<String>,
+    old: Option<String>,
+    new: Option<String>,
+    shadow_of: Option<String>,
 }
 
 impl RowChange {
@@ -64,19 +68,23 @@ impl RowChange {
 }
 
 /// Prints changes as they arrive, with a heading wherever the table changes.
-pub struct DiffView {
+struct DiffView {
     terminal: Terminal,
     table: Option<String>,
+    /// The number of its rows so far, and the number that is printed at most.
+    rows: u64,
+    max_rows: u64,
     /// The shadow tables, with their numbers of changed rows.
     shadows: Vec<(String, u64)>,
 }
 
 impl DiffView {
-    pub fn new() -> DiffView {
-        DiffView { terminal: Terminal::new(), table: None, shadows: Vec::new() }
+    fn new() -> DiffView {
+        let max_rows = if stdout().is_terminal() { MAX_ROWS } else { u64::MAX };
+        DiffView { terminal: Terminal::new(), table: None, rows: 0, max_rows, shadows: Vec::new() }
     }
 
-    pub fn row(&mut self, change: &RowChange) -> Result {
+    fn row(&mut self, change: &RowChange) -> Result {
         if change.shadow_of.is_some() {
             match self.shadows.iter_mut().find(|(table, _)| *table == change.table) {
                 Some((_, rows)) => *rows += 1,
@@ -85,6 +93,10 @@ impl DiffView {
             return Ok(());
         }
         self.heading(&change.table)?;
+        self.rows += 1;
+        if self.rows > self.max_rows {
+            return Ok(());
+        }
         let [key, old, new] = [&change.key, &change.old, &change.new].map(|json| {
             json.as_ref().and_then(|json| serde_json::from_str::<JsonObject>(json).ok()).unwrap_or_default()
         });
@@ -111,7 +123,8 @@ impl DiffView {
         self.terminal.line(INDENT, spans)
     }
 
-    pub fn finish(mut self) -> Result {
+    fn finish(mut self) -> Result {
+        self.end_table()?;
         for (table, rows) in std::mem::take(&mut self.shadows) {
             self.heading("Changed rows in the storage of virtual tables")?;
             self.terminal.line(INDENT, [(Style::Plain, format!("  {table}: {rows}"))])?;
@@ -119,10 +132,20 @@ impl DiffView {
         self.terminal.flush()
     }
 
+    fn end_table(&mut self) -> Result {
+        match std::mem::take(&mut self.rows).saturating_sub(self.max_rows) {
+            0 => Ok(()),
+            rows => {
+                self.terminal.line(INDENT, [(Style::Bold, format!("... and {rows} more; `| less` shows all rows"))])
+            }
+        }
+    }
+
     fn heading(&mut self, table: &str) -> Result {
         if self.table.as_deref() == Some(table) {
             return Ok(());
         }
+        self.end_table()?;
         if self.table.replace(table.to_owned()).is_some() {
             self.terminal.line(0, [])?;
         }
@@ -180,6 +203,6 @@ pub fn abbreviate(value: &Value, start: usize, width: usize) -> String {
         let part = prefix(rest, cells);
         format!("{}{}{} ({size})", ellipsis(start > 0), quoted(part), ellipsis(start + part.len() < content.len()))
     };
-    let longest = width.saturating_sub(size.len() + 5);
+    let longest = width.saturating_sub(size.len() + 8 + ellipsis(start > 0).len());
     (1..=longest).rev().map(excerpt).find(|text| width_of(text) <= width).unwrap_or_else(|| excerpt(0))
 }

@@ -74,11 +74,14 @@ impl Terminal {
 
 /// Returns the number of cells that a text occupies.
 pub fn width_of(text: &str) -> usize {
-    text.chars().map(|letter| letter.width().unwrap_or(1)).sum()
+    if text.is_ascii() { text.len() } else { text.chars().map(|letter| letter.width().unwrap_or(1)).sum() }
 }
 
 /// Returns the longest start of a text that fits in `width` cells.
 pub fn prefix(text: &str, width: usize) -> &str {
+    if text.is_ascii() {
+        return &text[..width.min(text.len())];
+    }
     let mut used = 0;
     let end = text.find(|letter: char| {
         used += letter.width().unwrap_or(1);

@@ -178,7 +178,7 @@ export function changes(result, selection, selectRow) {
   return [title, table("Changes", result.rows, {
     Table: (row) => row.table_name,
     Operation: (row) => state(row.op),
-    Key: key,
+    "Key (opens the history)": key,
     Old: (row) => code(row.old),
     New: (row) => code(row.new),
   }), result.has_more && note("Only the first changes are listed. maniac show prints all of them.")];

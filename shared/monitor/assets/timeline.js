@@ -1,12 +1,14 @@
 // Collects a branch's versions, and draws their changes by table over time.
 
-import { choice, count, html, note, svg, table, time } from "./elements.js";
+import { badge, choice, count, html, note, svg, table, time } from "./elements.js";
 
 const INITIAL_SPAN = 10000;
 /** The server answers for at most this many versions at once. */
-const PAGE = 2000;
+const MAX_PAGE = 2000;
 /** One update of the page requests no further versions after this time. */
 const LOAD_MS = 1000;
+/** A change of fewer rows is never emphasised. */
+const MANY_ROWS = 100;
 const INTERVALS = 60;
 const MAX_TABLES = 8;
 
@@ -14,6 +16,8 @@ const MAX_TABLES = 8;
 export class Timeline {
   versions = new Map();
   span = INITIAL_SPAN;
+  /** The length of a request adapts, because large transactions take longer to count. */
+  page = 50;
 
   constructor(store, branch) {
     Object.assign(this, { store, branch });
@@ -24,8 +28,10 @@ export class Timeline {
     if (!(floor <= this.high && this.high <= head)) Object.assign(this, { low: head, high: head, versions: new Map() });
     this.low = Math.max(this.low, floor);
     while ((this.high < head || this.low > floor) && Date.now() < deadline) {
-      const [after, up_to] = this.high < head ? [this.high, Math.min(this.high + PAGE, head)] : [Math.max(this.low - PAGE, floor), this.low];
+      const [after, up_to] = this.high < head ? [this.high, Math.min(this.high + this.page, head)] : [Math.max(this.low - this.page, floor), this.low];
+      const start = Date.now();
       const rows = await get("timeline", { store: this.store, branch: this.branch, after, up_to }).catch((error) => ({ error: error.message }));
+      this.page = Date.now() - start > LOAD_MS ? Math.ceil(this.page / 4) : Math.min(2 * this.page, MAX_PAGE);
       if (rows.error != null) return rows;
       for (const row of rows) this.versions.set(row.version, { ...row, ms: Date.parse(row.time), operations: JSON.parse(row.operations) });
       [this.low, this.high] = [Math.min(this.low, after), Math.max(this.high, up_to)];
@@ -68,7 +74,7 @@ function summarise(versions) {
 function chart(lanes, select) {
   const sums = lanes.flatMap((lane) => Object.values(lane.intervals));
   const scale = (rows, size) => {
-    const max = Math.max(100, ...sums.map(rows));
+    const max = Math.max(MANY_ROWS, ...sums.map(rows));
     return (sum) => rows(sum) && Math.max(1.5, size * Math.sqrt(rows(sum) / max));
   };
   const [up, down] = [scale((sum) => sum.inserts + sum.updates, 16), scale((sum) => sum.deletes, 24)];
@@ -103,7 +109,7 @@ export function timelineSection(result, branch, selected, select, extend) {
     html("div", { class: "title muted" }, legend.map(([tone, text]) => html("span", { class: tone }, text)), earlier),
     table("Timeline", result.lanes, {
       Table: (lane) => lane.name,
-      "Largest delete": ({ total }) => html("strong", { class: "bad" }, largest(total.worst)),
+      "Largest delete": ({ total: { worst } }) => (worst.isDrop || worst.deletes >= MANY_ROWS ? badge(largest(worst), "bad") : largest(worst)),
       Version: ({ name, total }) => largest(total.worst) && choice(`delete from ${name}`, total.worst.version, selected, select),
       [`${count(result.versions)} versions, from ${start} to ${end} (UTC)`]: chart(result.lanes, select),
     }),
