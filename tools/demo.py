@@ -218,7 +218,7 @@ def follow_plain_file(writer, analyst):
     rows = number(application, "SELECT count(*) FROM flights;")
     with step(f"CALL maniac_attach('app.db'): a store and a mirror of {rows:,} rows"):
         analyst.run("CALL maniac_attach('app.db');")
-    maniac("query", "app.db", "SELECT count(*) AS flights FROM flights WHERE carrier = 'HA'")
+    maniac("query", "app.db", "SELECT count(*) AS flights, median(distance) AS miles FROM flights")
     heading("A mistake, found and undone while the application runs")
     mistake = "DELETE FROM flights WHERE carrier = 'HA';"
     say(f"   sqlite3 without any extension> {mistake}")

@@ -17,8 +17,8 @@ pub struct RowKey {
 }
 
 impl RowKey {
-    /// Parses a bare value, a JSON array in the order of the primary key, or a JSON object as in the
-    /// `key` of `maniac_diff`. The columns' affinities apply.
+    /// Parses a bare value, a JSON array in the order of the primary key, or a JSON object as in
+    /// the `key` of `maniac_diff`. The columns' affinities apply.
     ///
     /// # Errors
     /// `BadKey` unless the text has one value for each column of the key.

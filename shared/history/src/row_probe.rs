@@ -1,5 +1,5 @@
-//! Compares one row between two snapshots by looking it up in both, so that the cost does not depend
-//! on the size of the transactions in between.
+//! Compares one row between two snapshots by looking it up in both, so that the cost does not
+//! depend on the size of the transactions in between.
 
 use std::sync::Arc;
 

@@ -51,8 +51,8 @@ pub struct LogOf {
 /// Returns the selected entries, as far as they are retained.
 ///
 /// # Errors
-/// `BadFilter` or `BadKey` if a condition is invalid. `Store` if the branch or a tag does not exist,
-/// or the log cannot be read.
+/// `BadFilter` or `BadKey` if a condition is invalid. `Store` if the branch or a tag does not
+/// exist, or the log cannot be read.
 pub fn log(store: &Arc<Store>, branch: BranchId, of: LogOf) -> Result<Rows, HistoryError> {
     let search = LogSearch::new(store, branch, of.table, of.op.as_deref())?;
     let since = match of.since.map(|point| bound(store, branch, &point, 1)).transpose() {
