@@ -18,6 +18,7 @@ cd "$(dirname "$0")/.."
 
 NEXTEST_VERSION=0.9.143
 MDBOOK_VERSION=0.5.4
+GITEA_VERSION=1.25.5
 TRINO_VERSION=434
 RUFF_VERSION=0.17.8
 DUCKDB_VERSION=1.5.5
@@ -50,6 +51,7 @@ pins() {
     case $1 in
     nextest) echo "$NEXTEST_VERSION" ;;
     mdbook) echo "$MDBOOK_VERSION" ;;
+    gitea) echo "$GITEA_VERSION" ;;
     trino) echo "$TRINO_VERSION" ;;
     ruff) echo "$RUFF_VERSION" ;;
     shell | duckdb | quack) echo "$DUCKDB_VERSION" ;;
@@ -124,6 +126,12 @@ install_s3() { pip_host s3 -r tools/requirements-s3.txt; }
 
 # The linker needs this name, which a system has only with SQLite's development package.
 install_libsqlite3() { ln -sf "$(pins libsqlite3)" .venv/lib/libsqlite3.so; }
+
+install_gitea() {
+    command -v micromamba >/dev/null || { echo "setup: Gitea comes from conda-forge; install micromamba first" >&2; exit 1; }
+    rm -rf .venv/hosts/gitea
+    micromamba create -q -y -p "$PWD/.venv/hosts/gitea" -c conda-forge --no-deps "gitea=$GITEA_VERSION"
+}
 
 install_trino() {
     command -v micromamba >/dev/null || { echo "setup: Trino comes from conda-forge; install micromamba first" >&2; exit 1; }
@@ -208,6 +216,7 @@ if [ $level -ge 5 ]; then
     component sail "Sail, which reads Iceberg tables"
     component orms "Django, SQLAlchemy and Alembic"
     component pocketbase "PocketBase, an application with SQLite built in"
+    component gitea "Gitea, another such application; needs micromamba"
     component pytest "pytest and pytest-xdist"
     component dbt "dbt and dbt-duckdb"
     component node "Node, better-sqlite3 and DuckDB for Node"

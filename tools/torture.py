@@ -111,6 +111,7 @@ SUITES = {
     "followed_files": sql("followed_files::random_", max_scale=8, SCALE=4),
     "fast_forwards": sql("merge_options::random_"),
     "migrations": sql("migrations::random_"),
+    "undo": sql("undo::random_", max_scale=8, CASES=50),
     "clones": sql("clones::random_"),
     "http": sql("monitoring::clients_"),
     "events": sql("events::(random_|kafka_resumes)", max_scale=4, STEPS=200),

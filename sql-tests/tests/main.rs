@@ -99,6 +99,7 @@ mod tier_readers;
 mod tier_times;
 mod tpch;
 mod translated_views;
+mod undo;
 mod verification;
 mod view_meanings;
 mod virtual_merges;

@@ -82,10 +82,10 @@ pub enum Command {
     #[command(after_help = examples(&["tag app.db before-upgrade", "tag shop.maniac v1 41"]))]
     Tag(Tag),
     /// Merge one branch into another
-    #[command(after_help = examples(&["merge shop.maniac dev", "merge shop.maniac dev --on-conflict theirs"]))]
+    #[command(after_help = examples(&["merge shop.maniac dev", "merge shop.maniac dev --on-conflict theirs", "merge app.db fix --apply"]))]
     Merge(Merge),
-    /// Undo one transaction, in a new version
-    #[command(after_help = examples(&["revert shop.maniac 42", "revert shop.maniac 42 --dry-run"]))]
+    /// Undo transactions and keep the later ones. A followed file changes only with --apply
+    #[command(after_help = examples(&["revert app.db 42", "revert app.db 40..42 --table orders --apply", "revert shop.maniac 42 --dry-run"]))]
     Revert(Revert),
     /// Give a branch the content of an earlier version, in a new version
     #[command(after_help = examples(&["reset shop.maniac before-upgrade"]))]
@@ -244,6 +244,9 @@ pub struct Sql {
     /// Create the store if it does not exist
     #[arg(long, conflicts_with_all = ["branch", "at"])]
     pub create: bool,
+    /// Load an SQLite extension that the schema needs. The option can be repeated
+    #[arg(long, value_name = "LIBRARY")]
+    pub load: Vec<PathBuf>,
 }
 
 #[derive(clap::Args)]
@@ -396,9 +399,31 @@ pub struct Merge {
     /// id
     #[arg(long)]
     pub renumber: bool,
-    /// Only report what would happen
+    #[command(flatten)]
+    pub repair: Repair,
+}
+
+/// The options of `merge` and `revert`.
+#[derive(clap::Args)]
+pub struct Repair {
+    /// Only report what would happen. With --apply, make the changes and roll them back
     #[arg(long)]
     pub dry_run: bool,
+    /// Change the followed file, in one transaction. Its application may be running
+    #[arg(long)]
+    pub apply: bool,
+    /// Print the statements instead of running them
+    #[arg(long, conflicts_with = "apply")]
+    pub sql: bool,
+    /// Change this column by its difference, and keep its later changes. The option can be repeated
+    #[arg(long = "counter", value_name = "TABLE.COLUMN")]
+    pub counters: Vec<String>,
+    /// Accept rows that violate a foreign key, as an application does that does not enforce them
+    #[arg(long)]
+    pub ignore_foreign_keys: bool,
+    /// Load an SQLite extension that the schema needs. The option can be repeated
+    #[arg(long, value_name = "LIBRARY")]
+    pub load: Vec<PathBuf>,
 }
 
 #[derive(clap::Args)]
@@ -418,15 +443,20 @@ impl Policy {
 #[derive(clap::Args)]
 pub struct Revert {
     pub store: PathBuf,
-    pub version: i64,
+    /// A version's number, or A..B for the versions after A, up to and including B
+    pub version: String,
     /// The branch [default: main]
     #[arg(short, long)]
     pub branch: Option<String>,
     #[command(flatten)]
+    pub rows: RowFilter,
+    #[command(flatten)]
     pub policy: Policy,
-    /// Only report what would happen
-    #[arg(long)]
-    pub dry_run: bool,
+    /// Confirm undoing a resync, which may stand for several transactions
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub repair: Repair,
 }
 
 #[derive(clap::Args)]

@@ -118,6 +118,11 @@ impl Session {
         Session::uninterruptible(branch).watched()
     }
 
+    /// Wraps a connection that has its store attached.
+    pub fn of(connection: Connection) -> Session {
+        Session { connection, _interrupt: None }.watched()
+    }
+
     /// Makes the stop of this thread interrupt the statements.
     fn watched(self) -> Session {
         Session { _interrupt: Some(Stop::current().watch(&self.connection)), ..self }

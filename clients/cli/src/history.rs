@@ -7,6 +7,7 @@ use sqlite_maniac::rusqlite::{Batch, Statement};
 
 use crate::args::{Branch, Selection, Sql, Tag};
 use crate::context::{Context, Session};
+use crate::extensions::{self, IndexGuard};
 use crate::failure::{Failure, Result};
 
 pub fn sql(context: &Context, args: Sql) -> Result {
@@ -19,8 +20,11 @@ pub fn sql(context: &Context, args: Sql) -> Result {
     // The bundled SQLite enforces foreign keys by default. Scripts for `sqlite3` do not expect that
     // dropping a table deletes the rows of other tables.
     session.connection().pragma_update(None, "foreign_keys", false)?;
+    extensions::load(session.connection(), &args.load)?;
+    let mut indexes = IndexGuard::default();
     let mut statements = Batch::new(session.connection(), &script);
     while let Some(statement) = statements.next().map_err(|error| session.explain(error))? {
+        indexes.check(session.connection(), &statement)?;
         session.run(context.output, routed(&session, statement)?)?;
     }
     match session.connection().is_autocommit() {

@@ -1,4 +1,4 @@
-//! `maniac follow --enable-wal`, the only command that writes to an application's file.
+//! `maniac follow --enable-wal`, which writes to an application's file.
 
 use std::fs::File;
 use std::io::Read;

@@ -1,23 +1,113 @@
 //! The subcommands `merge`, `revert` and `reset`.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 
-use crate::args::{Merge, Reset, Revert};
+use crate::args::{Merge, Repair, Reset, Revert};
 use crate::context::{Context, Session};
 use crate::failure::{Failure, FailureKind, Result};
+use crate::{extensions, repair};
+
+/// The end of the extension's message about a version that needs confirmation.
+const CONFIRMATION: &str = "add 'several' to on_conflict";
+const CONFLICT_ADVICE: &str = "nothing changed, because of these conflicts. Name a counter with --counter TABLE.COLUMN, \
+     keep the later rows with --on-conflict ours, or overwrite them with --on-conflict theirs";
 
 pub fn merge(context: &Context, args: &Merge) -> Result {
-    let session = context.write(&args.store, args.into.as_deref())?;
-    let options = args.policy.with(&[(args.renumber, "renumber"), (args.dry_run, "dry run")]);
+    let (session, flags) = (context.write(&args.store, args.into.as_deref())?, &args.repair);
+    let options = args.policy.with(&[(args.renumber, "renumber"), (flags.dry_run, "dry run")]);
+    let done = format!("Merged {}", args.source);
+    if repair::followed_file(&session)?.is_some() {
+        let request = json!({"merge": args.source, "on_conflict": options});
+        return run_repair(context, &session, &args.store, flags, request, &done);
+    } else if flags.sql || !flags.counters.is_empty() {
+        return Err(Failure::new(FailureKind::Usage, "a merge takes --sql and --counter only into a followed file"));
+    }
+    extensions::load(session.connection(), &flags.load)?;
+    if flags.ignore_foreign_keys {
+        session.connection().pragma_update(None, "foreign_keys", false)?;
+    }
     let outcome = session.json("SELECT maniac_merge(?, ?)", [&args.source, &options]);
-    report(context, &session, &format!("Merged {}", args.source), args.dry_run, outcome)
+    report(context, &session, &done, flags.dry_run, outcome)
 }
 
 pub fn revert(context: &Context, args: &Revert) -> Result {
-    let session = context.write(&args.store, args.branch.as_deref())?;
-    let outcome =
-        session.json("SELECT maniac_revert(?, ?)", (args.version, args.policy.with(&[(args.dry_run, "dry run")])));
-    report(context, &session, &format!("Reverted {}", args.version), args.dry_run, outcome)
+    let (session, flags) = (context.write(&args.store, args.branch.as_deref())?, &args.repair);
+    let is_preview = !flags.sql && (flags.dry_run || !flags.apply && repair::followed_file(&session)?.is_some());
+    let run = |is_confirmed| {
+        let options = args.policy.with(&[(flags.dry_run, "dry run"), (is_confirmed, "several")]);
+        let request =
+            json!({"revert": args.version, "table": args.rows.table, "key": args.rows.key, "on_conflict": options});
+        run_repair(context, &session, &args.store, flags, request, &format!("Reverted {}", args.version))
+    };
+    match run(args.yes) {
+        Err(failure) if failure.message.ends_with(CONFIRMATION) => {
+            let message = failure.message.replace(CONFIRMATION, "confirm with --yes");
+            if !is_preview {
+                return Err(Failure { message, ..failure });
+            }
+            match context.output.json {
+                true => eprintln!("{}", json!({"warning": message})),
+                false => eprintln!("maniac: warning: {message}"),
+            }
+            run(true)
+        }
+        outcome => outcome,
+    }
+}
+
+/// Changes a branch at once, and a followed file only with `--apply`.
+fn run_repair(
+    context: &Context,
+    session: &Session,
+    store: &Path,
+    flags: &Repair,
+    mut request: Value,
+    done: &str,
+) -> Result {
+    request["counters"] = json!(flags.counters);
+    request["foreign_keys"] = json!(!flags.ignore_foreign_keys);
+    let apply = |session: &Session| session.json("SELECT maniac_repair(?)", [request.to_string()]);
+    if flags.sql {
+        // The output may be piped to a client, which must not get the conflicting rows' text.
+        return repair::print_sql(context, session, &request).map_err(|failure| {
+            match session.value("SELECT 1 FROM maniac_conflicts WHERE resolution = 'aborted'", []) {
+                Ok(_) => Failure::new(FailureKind::Conflict, "there are conflicts: omit --sql to list them"),
+                Err(_) => failure,
+            }
+        });
+    }
+    let Some(file) = repair::followed_file(session)? else {
+        extensions::load(session.connection(), &flags.load)?;
+        return report(context, session, done, flags.dry_run, apply(session));
+    };
+    if !flags.apply {
+        repair::print_diff(context, session, &request).or_else(|failure| match failure.kind {
+            FailureKind::BrokenPipe => Err(failure),
+            _ => list_conflicts(context, session, failure, CONFLICT_ADVICE),
+        })?;
+        if !context.output.json {
+            eprintln!("Nothing has changed. Add --apply to make these changes in {file}.");
+        }
+        return Ok(());
+    }
+    let client = repair::open_file(context, session, store, flags)?;
+    let summary = apply(&client).or_else(|mut failure| {
+        if ["is not loaded", "no such", "unknown function"].iter().any(|text| failure.message.contains(text))
+            && !failure.message.contains("no such table")
+        {
+            failure.message += ". --load gives an extension";
+        }
+        list_conflicts(context, &client, failure, CONFLICT_ADVICE)
+    })?;
+    let prefix = if flags.dry_run { "Dry run, nothing changed. " } else { "" };
+    let resolved = if summary["conflicts"] == 0 {
+        String::new()
+    } else {
+        format!(", {} conflicts resolved", summary["conflicts"])
+    };
+    context.output.done(&format!("{prefix}{done} in {file}: {} rows{resolved}.", summary["rows"]), &summary)
 }
 
 pub fn reset(context: &Context, args: &Reset) -> Result {

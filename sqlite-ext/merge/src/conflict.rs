@@ -143,7 +143,7 @@ impl Resolution {
 }
 
 /// Returns the JSON key of a conflict about a schema object.
-fn object_key(kind: &str, name: &str) -> String {
+pub fn object_key(kind: &str, name: &str) -> String {
     let mut key = JsonObject::default();
     key.add("type", &Value::text(kind));
     key.add("name", &Value::text(name));

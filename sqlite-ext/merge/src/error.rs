@@ -25,6 +25,9 @@ pub enum MergeError {
     /// The changes of a table do not fit the database.
     #[error("table {table}: {reason}")]
     TableMismatch { table: String, reason: &'static str },
+    /// This SQLite could harm a followed file.
+    #[error("{} was not changed, because {reason}. Run the repair's SQL with the application's own library", file.display())]
+    UnsafeFile { file: std::path::PathBuf, reason: String },
     /// A row cannot be renumbered.
     #[error(
         "row {id} of {table} needs a new id, but the branch \"{branch}\" has it too, nothing changed: merge and drop that branch first"

@@ -20,17 +20,21 @@ mod options;
 mod outcome;
 mod planner;
 mod pull;
+mod repair;
 mod review;
 mod spool;
 
 pub use apply::changeset::apply;
 pub use conflict::{Conflict, Kind, Policy, Resolution};
 pub use error::MergeError;
-pub use merge::{merge, reset, revert};
+pub use merge::{merge, reset};
 pub use options::Options;
 pub use outcome::{Applied, Merged};
 pub use planner::Renumbered;
 pub use pull::{pull, sync};
+pub use repair::file::writable_file;
+pub use repair::preview::Preview;
+pub use repair::request::{Repair, revert};
 
 #[cfg(test)]
 mod tests;

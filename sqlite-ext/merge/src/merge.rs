@@ -16,12 +16,12 @@ use crate::apply::key_collisions::{Side, misplaced_rows};
 use crate::apply::plan::execute_plan;
 use crate::apply::savepoint::Savepoint;
 use crate::apply::{constraints, virtual_tables};
-use crate::conflict::{Conflict, Kind, Policy, Resolution};
+use crate::conflict::{Conflict, Policy, Resolution};
 use crate::error::{MergeError, Result};
 use crate::fast_forward::fast_forward;
 use crate::options::Options;
 use crate::outcome::{Applied, Merged};
-use crate::planner::{Constraints, MergeOptions, MergePlan, Rename, merge_plan};
+use crate::planner::{Constraints, MergeOptions, MergePlan, merge_plan};
 use crate::review::keep_for_review;
 
 /// The changes that a merge brings into the branch.
@@ -64,21 +64,6 @@ pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) 
         .map_or_else(|| merge_rows(db, branch, source, options), Ok)
 }
 
-/// Takes back one transaction, and keeps the later ones.
-///
-/// # Errors
-/// `BadArgument` if the version is not a transaction of the branch, or an error of [`merge`].
-pub fn revert(db: &Connection, branch: &Branch, version: i64, options: &Options) -> Result<Merged> {
-    let at = Version(version.max(0) as u64);
-    let after = &branch.store.snapshot(branch.id, at)?;
-    if version < 1 || after.version() != at {
-        let message = format!("version {version} is not a transaction of this branch; maniac_log lists them");
-        return Err(MergeError::BadArgument(message));
-    }
-    let before = &branch.store.snapshot(branch.id, Version(at.0 - 1))?;
-    merge_rows(db, branch, Source::Revert { before, after }, options)
-}
-
 /// Gives the branch its earlier content again, and returns the new version.
 ///
 /// # Errors
@@ -97,10 +82,10 @@ pub fn merge_rows(db: &Connection, branch: &Branch, source: Source<'_>, options:
     // Take the write lock first, so that no commit falls between the comparison and the merge.
     let atomic = Atomic::begin(db, branch.vfs, true)?;
     let ours = &branch.vfs.snapshot(db)?;
-    let (bases, theirs) = &source.resolve(ours)?;
     let constraints = options.renumbers.then(|| constraints::read(db)).transpose()?;
-    let mut merge = RowMerge { db, guard, atomic, bases, ours, theirs, renames: &options.renames, constraints, source };
-    let mut merged = Merged { ancestor: bases.newest.version(), source: theirs.version(), ..Merged::default() };
+    let sides = Sides::new(source, ours.clone(), options, constraints)?;
+    let mut merged = sides.summary();
+    let mut merge = RowMerge { db, guard, atomic, sides, prepared: None };
     let trial = Savepoint::begin(db)?;
     let source_changed = merge.attempt(options.policy, &mut merged.applied)?;
     if merged.applied.rolled_back {
@@ -114,60 +99,96 @@ pub fn merge_rows(db: &Connection, branch: &Branch, source: Source<'_>, options:
         if matches!(source, Source::Revert { .. }) {
             merge.atomic.commit()
         } else {
-            merge.atomic.commit_merge(theirs)
+            merge.atomic.commit_merge(&merge.sides.theirs)
         }?;
         tracing::info!(rows = merged.applied.rows, "merge committed");
     }
     Ok(merged)
 }
 
-/// A merge whose transaction is open.
-struct RowMerge<'m> {
-    db: &'m Connection,
-    guard: &'m SettingsGuard<'m>,
-    atomic: Atomic<'m>,
-    bases: &'m MergeBases,
-    ours: &'m Snapshot,
-    theirs: &'m Snapshot,
-    renames: &'m [Rename],
+/// The inputs of a merge.
+pub struct Sides<'m> {
+    source: Source<'m>,
+    bases: MergeBases,
+    ours: Snapshot,
+    pub theirs: Snapshot,
+    options: &'m Options,
     /// Present if colliding rows are renumbered.
     constraints: Option<Constraints>,
-    source: Source<'m>,
+}
+
+impl<'m> Sides<'m> {
+    pub fn new(
+        source: Source<'m>,
+        ours: Snapshot,
+        options: &'m Options,
+        constraints: Option<Constraints>,
+    ) -> Result<Sides<'m>> {
+        let (bases, theirs) = source.resolve(&ours)?;
+        Ok(Sides { source, bases, ours, theirs, options, constraints })
+    }
+
+    /// Returns the result of a merge that has changed nothing yet.
+    pub fn summary(&self) -> Merged {
+        Merged { ancestor: self.bases.newest.version(), source: self.theirs.version(), ..Merged::default() }
+    }
+
+    pub fn plan(&self, policy: Policy, theirs_first: &HashSet<String>) -> Result<MergePlan> {
+        let options = MergeOptions {
+            policy,
+            renames: &self.options.renames,
+            theirs_first,
+            has_their_order: matches!(self.source, Source::Origin),
+            renumber: self.constraints.as_ref(),
+            scope: self.options.scope.as_ref(),
+        };
+        let mut plan = merge_plan(&self.bases, &self.ours, &self.theirs, options)?;
+        if matches!(self.source, Source::Revert { .. }) {
+            // The ids of reverted rows must not be assigned again. A rebuilt table needs its counter.
+            let MergePlan { counters, statements, .. } = &mut plan;
+            counters.retain(|(table, _)| statements.iter().any(|statement| statement.name == *table));
+        }
+        constraints::check_not_shared(&plan.renumbered, &self.ours, &self.theirs)?;
+        Ok(plan)
+    }
+}
+
+/// Returns the conflicts of a plan, and whether they prevent it.
+pub fn planned(plan: &MergePlan, policy: Policy) -> Applied {
+    let unresolved = plan.schema_conflicts.iter().any(Conflict::is_unresolved);
+    let resolution = if unresolved { Resolution::Aborted } else { policy.resolution() };
+    let conflicts = plan.schema_conflicts.iter().chain(&plan.conflicts);
+    let conflicts = conflicts.map(|conflict| Conflict { resolution, ..conflict.clone() });
+    Applied {
+        rows: 0,
+        conflicts: conflicts.chain(plan.refusals.iter().cloned()).collect(),
+        rolled_back: unresolved || !plan.refusals.is_empty() || policy == Policy::Abort && !plan.conflicts.is_empty(),
+        renumbered: plan.renumbered.clone(),
+    }
+}
+
+/// A merge whose transaction is open.
+pub struct RowMerge<'m> {
+    pub db: &'m Connection,
+    pub guard: &'m SettingsGuard<'m>,
+    pub atomic: Atomic<'m>,
+    pub sides: Sides<'m>,
+    /// The plan of the first attempt, if it was made before the transaction.
+    pub prepared: Option<MergePlan>,
 }
 
 impl RowMerge<'_> {
     /// Runs the merge in the open transaction. Returns true if the source branch has changes.
-    fn attempt(&mut self, policy: Policy, applied: &mut Applied) -> Result<bool> {
-        let RowMerge { db, guard, ours, theirs, .. } = *self;
+    pub fn attempt(&mut self, policy: Policy, applied: &mut Applied) -> Result<bool> {
+        let (db, guard, Sides { ours, theirs, .. }) = (self.db, self.guard, &self.sides);
         // The result may violate as many foreign keys as either branch did.
         let tolerated = || Ok(Violations::count(&to_snapshot(ours)?)?.max(Violations::count(&to_snapshot(theirs)?)?));
         let mut theirs_first = HashSet::new();
         loop {
-            let options = MergeOptions {
-                policy,
-                renames: self.renames,
-                theirs_first: &theirs_first,
-                has_their_order: matches!(self.source, Source::Origin),
-                renumber: self.constraints.as_ref(),
-            };
-            let mut plan = merge_plan(self.bases, ours, theirs, options)?;
-            if matches!(self.source, Source::Revert { .. }) {
-                // The ids of reverted rows must not be assigned again. A rebuilt table needs its
-                // counter.
-                let MergePlan { counters, statements, .. } = &mut plan;
-                counters.retain(|(table, _)| statements.iter().any(|statement| statement.name == *table));
-            }
-            constraints::check_not_shared(&plan.renumbered, ours, theirs)?;
-            applied.renumbered = plan.renumbered.clone();
-            let unresolved = plan.schema_conflicts.iter().any(Conflict::is_unresolved);
-            let resolution = if unresolved { Resolution::Aborted } else { policy.resolution() };
-            let planned = plan.schema_conflicts.iter().chain(&plan.conflicts);
-            applied.conflicts = planned.map(|conflict| Conflict { resolution, ..conflict.clone() }).collect();
-            applied.conflicts.extend(virtual_tables::refused(db, &plan));
-            applied.conflicts.extend(misplaced(db, theirs, &plan, policy)?);
-            let is_final = |conflict: &Conflict| matches!(conflict.kind, Kind::VirtualTable | Kind::ForeignKey);
-            let unresolved = unresolved || applied.conflicts.iter().any(is_final);
-            applied.rolled_back = unresolved || policy == Policy::Abort && !plan.conflicts.is_empty();
+            let mut plan = self.prepared.take().map_or_else(|| self.sides.plan(policy, &theirs_first), Ok)?;
+            let refusals = [virtual_tables::refused(db, &plan), misplaced(db, theirs, &plan, policy)?];
+            plan.refusals.extend(refusals.concat());
+            *applied = planned(&plan, policy);
             if !applied.rolled_back && plan.source_changed {
                 let trial = Savepoint::begin(db)?;
                 self.atomic.hide_temp_triggers()?;
@@ -208,7 +229,7 @@ impl RowMerge<'_> {
 }
 
 /// Returns the rows that a policy would leave referring to another row than before.
-fn misplaced(db: &Connection, theirs: &Snapshot, plan: &MergePlan, policy: Policy) -> Result<Vec<Conflict>> {
+pub fn misplaced(db: &Connection, theirs: &Snapshot, plan: &MergePlan, policy: Policy) -> Result<Vec<Conflict>> {
     if plan.collisions.is_empty() || policy == Policy::Abort {
         return Ok(Vec::new());
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
-use crate::planner::Rename;
+use crate::planner::{Rename, Scope};
 
 /// The caller's choices for a merge.
 #[derive(Clone)]
@@ -17,6 +17,10 @@ pub struct Options {
     /// True to report the result without changing anything.
     pub is_dry_run: bool,
     pub(crate) renames: Vec<Rename>,
+    /// True if a revert may undo a version that stands for several transactions.
+    pub(crate) allows_several: bool,
+    /// Present for a repair.
+    pub(crate) scope: Option<Scope>,
 }
 
 impl Options {
@@ -26,6 +30,7 @@ impl Options {
     /// `BadArgument` for an unknown word, or for several policies.
     pub fn parse(text: Option<&str>, mut renumbers: bool) -> Result<Options> {
         let (mut policies, mut is_dry_run, mut insists_on_renumbering) = (Vec::new(), false, false);
+        let mut allows_several = false;
         for word in text.into_iter().flat_map(|text| text.split(',')) {
             match word.trim().to_ascii_lowercase().as_str() {
                 "abort" => policies.push(Policy::Abort),
@@ -34,6 +39,7 @@ impl Options {
                 "renumber" => (renumbers, insists_on_renumbering) = (true, true),
                 "keep ids" => (renumbers, insists_on_renumbering) = (false, false),
                 "dry run" => is_dry_run = true,
+                "several" => allows_several = true,
                 other => {
                     return Err(MergeError::BadArgument(format!(
                         "on_conflict must be 'abort', 'ours' or 'theirs', not '{other}'; it can also list 'renumber', \
@@ -53,6 +59,8 @@ impl Options {
             insists_on_renumbering,
             is_dry_run,
             renames: Vec::new(),
+            allows_several,
+            scope: None,
         })
     }
 

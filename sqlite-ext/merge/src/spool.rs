@@ -147,12 +147,12 @@ impl Spool {
     }
 
     /// Reads a piece, or a part of one.
-    pub fn read(&self, range: Range<usize>) -> Result<Cow<'_, [u8]>> {
+    pub fn read(&self, range: Range<usize>) -> std::result::Result<Cow<'_, [u8]>, StoreError> {
         let Some(store) = &self.store else { return Ok(Cow::Borrowed(&self.tail[range])) };
         let (start, failed) = (self.spilled_bytes(), StoreError::io(store.path(), "read spilled changes in"));
         if self.is_lost {
             let again = || failed(std::io::Error::other("an earlier write has failed"));
-            return Err(self.failure.take().unwrap_or_else(again).into());
+            return Err(self.failure.take().unwrap_or_else(again));
         }
         let Some(file) = self.file.as_ref().filter(|_| range.start < start) else {
             return Ok(Cow::Borrowed(&self.tail[range.start - start..range.end - start]));

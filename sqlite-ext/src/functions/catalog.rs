@@ -4,7 +4,7 @@ use maniac_cluster::ChangeKind;
 use rusqlite::types::Value;
 
 use super::function::{Access, Function};
-use super::{caller, cluster, drill, follow, history, key, merge, migration, remote, route, storage, sync};
+use super::{caller, cluster, drill, follow, history, key, merge, migration, remote, repair, route, storage, sync};
 use crate::vfs;
 
 pub static FUNCTIONS: &[Function] = &[
@@ -140,6 +140,20 @@ pub static FUNCTIONS: &[Function] = &[
         parameters: &["version", "[on_conflict]"],
         access: Access::Write,
         call: |context| merge::revert(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_repair",
+        description: "Undoes versions in this branch or in a followed file, or merges a branch into that file.",
+        parameters: &["request"],
+        access: Access::WriteExternal,
+        call: |context| repair::repair(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_writable_file",
+        description: "Returns the path of the followed file, and fails if a stock SQLite must not open it.",
+        parameters: &[],
+        access: Access::DirectOnly,
+        call: |context| repair::writable_file(context).map(Value::from),
     },
     Function {
         name: "maniac_reset",

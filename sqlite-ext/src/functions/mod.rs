@@ -15,6 +15,7 @@ mod merge;
 mod migration;
 mod progress;
 mod remote;
+mod repair;
 mod route;
 mod storage;
 mod sync;

@@ -4,6 +4,7 @@ mod conflicts;
 mod durability;
 mod history;
 mod origin;
+mod preview;
 mod route_log;
 pub mod routed;
 mod status;
@@ -29,6 +30,8 @@ const TABLES: &[TableFunction] = &[
     history::LOG,
     history::ROW_HISTORY,
     origin::ORIGIN,
+    preview::REPAIR_DIFF,
+    preview::REPAIR_SQL,
     route_log::ROUTE_LOG,
     status::FSCK,
     status::METRICS,

@@ -12,7 +12,7 @@ use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{HostError, is_constraint};
 use rusqlite::Connection;
 
-use super::table::{RemovedRow, Statements, TargetTable};
+use super::table::{CheckedUpdates, RemovedRow, Statements, TargetTable};
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::error::Result;
 use crate::spool::Spool;
@@ -107,17 +107,21 @@ impl<'c> Engine<'c> {
     }
 
     fn apply_piece(&mut self, changeset: &[u8], appends: bool) -> Result<()> {
-        let mut at = None;
+        let (mut at, mut updates) = (None, CheckedUpdates::default());
         for item in Reader::new(changeset) {
             match item? {
                 Item::Table(header) => {
                     self.insert_respelled()?;
                     let table = TargetTable::find(self.statements.db, self.schema, &header)?;
-                    at = Some((Rc::new(table), header));
+                    (at, updates) = (Some((Rc::new(table), header)), CheckedUpdates::default());
                 }
                 Item::Change(change) => {
                     let Some((table, header)) = at.clone() else { continue };
                     let refused = |error| HostError::from(error).context(format!("table {}", table.name));
+                    if updates.run(self.statements.db, &table, &change).map_err(refused)? {
+                        self.rows += 1;
+                        continue;
+                    }
                     let step = Step { table: table.clone(), header, change, appends, replaced: None };
                     if appends { self.write_or_defer(step) } else { self.step(step, true) }.map_err(refused)?;
                 }

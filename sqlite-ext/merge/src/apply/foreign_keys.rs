@@ -94,7 +94,7 @@ fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<
     query.query_map([&key.child, &key.parent], |row| row.try_into())?.collect()
 }
 
-fn conflict((table, rowid, parent): Violation) -> Conflict {
+pub fn conflict((table, rowid, parent): Violation) -> Conflict {
     let key = serde_json::json!({"_rowid_": rowid}).to_string();
     let current = Some(format!("refers to no row of {parent}"));
     Conflict { current, ..Conflict::new(Kind::ForeignKey, &table, key, None) }

@@ -1,16 +1,18 @@
 //! Applies changesets and merge plans, by running SQL on the caller's connection.
 
 pub mod changeset;
-mod combine;
+pub mod combine;
 mod compile_check;
 pub mod constraints;
 pub mod engine;
 pub mod foreign_keys;
 pub mod guard;
 pub mod key_collisions;
+mod key_watch;
 mod objects;
 pub mod plan;
+pub mod row_sql;
 pub mod savepoint;
 mod settings;
-mod table;
+pub mod table;
 pub mod virtual_tables;

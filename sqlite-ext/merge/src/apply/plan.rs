@@ -1,5 +1,6 @@
 //! Executes a merge plan in the open transaction of a connection, which need not have a store.
 
+use maniac_history::{columns, row};
 use maniac_sqlite_host::{is_constraint, is_refusal};
 use rusqlite::Connection;
 
@@ -7,7 +8,9 @@ use super::combine::combined;
 use super::engine::Engine;
 use super::foreign_keys::Violations;
 use super::guard::SettingsGuard;
+use super::key_watch::KeyWatch;
 use super::objects::Objects;
+use super::row_sql::{NewValues, row_sql};
 use super::{settings, virtual_tables};
 use crate::conflict::{Conflict, Kind, Policy};
 use crate::error::Result;
@@ -28,13 +31,15 @@ pub fn execute_plan(
 ) -> Result<Option<String>> {
     let changes = combined(&plan.changes, &plan.conflicting, policy == Policy::Theirs)?;
     let replayed = combined(&plan.replayed, &plan.conflicting_replayed, policy == Policy::Ours)?;
-    let mut tables: Vec<String> = plan.statements.iter().map(|statement| statement.name.clone()).collect();
-    for changeset in [&changes, &plan.appended] {
-        tables.extend(changeset.tables());
-    }
+    let mut tables = plan.touched_tables();
+    tables.extend(changes.tables());
     // Resolving a conflict can remove a row that others refer to, also where keys are not enforced.
     let checks_keys = guard.foreign_keys() || policy != Policy::Abort;
-    let earlier = if checks_keys { Violations::find(db, "main", &tables)? } else { Violations::default() };
+    let watch = if guard.foreign_keys() { KeyWatch::begin(db, plan, &tables)? } else { None };
+    let [create_triggers, drop_triggers] = plan.temp_triggers();
+    create_triggers.iter().try_for_each(|sql| db.execute_batch(sql))?;
+    let earlier =
+        if checks_keys && watch.is_none() { Violations::find(db, "main", &tables)? } else { Violations::default() };
     let mut engine = Engine::new(db, "main", Policy::Abort);
     engine.run(&plan.renumbering)?;
     if !engine.conflicts.is_empty() {
@@ -80,6 +85,8 @@ pub fn execute_plan(
     applied.rolled_back |= !engine.conflicts.is_empty();
     applied.conflicts.append(&mut engine.conflicts);
     drop(engine);
+    increment(db, plan, applied)?;
+    drop_triggers.iter().try_for_each(|sql| db.execute_batch(sql))?;
     // A constraint of the losing side must not remove rows of the preferred side.
     let harms_winner =
         |conflict: &Conflict| conflict.kind == Kind::Constraint && plan.redefined_by_loser.contains(&conflict.table);
@@ -97,7 +104,11 @@ pub fn execute_plan(
     virtual_tables::finish(db, "main", &plan.indexes)?;
     settings::finish(db, plan, policy)?;
     let has_lost_rows = applied.conflicts.iter().any(|conflict| matches!(conflict.kind, Kind::Both | Kind::Constraint));
-    if guard.foreign_keys() || checks_keys && has_lost_rows {
+    if let Some(watch) = watch {
+        let broken = watch.finish(db)?;
+        applied.rolled_back = !broken.is_empty();
+        applied.conflicts.extend(broken);
+    } else if guard.foreign_keys() || checks_keys && has_lost_rows {
         let broken = Violations::find(db, "main", &tables)?.since(&earlier.renamed(&plan.renamed));
         applied.rolled_back = !broken.is_empty() && (guard.foreign_keys() || Violations::count(db)? > tolerated()?);
         if applied.rolled_back {
@@ -105,6 +116,28 @@ pub fn execute_plan(
         }
     }
     Ok(None)
+}
+
+/// Changes the counters by their differences. No policy resolves a failure.
+fn increment(db: &Connection, plan: &MergePlan, applied: &mut Applied) -> Result<()> {
+    let mut failure = None;
+    plan.increments.for_each(&mut |header, change| {
+        // An error may have ended the transaction.
+        if failure.is_some() {
+            return;
+        }
+        let names = columns(&plan.tables, &header);
+        let (kind, reason) = match db.execute(&row_sql(&names, &header, &change, NewValues::Increments), []) {
+            Ok(1) => return applied.rows += 1,
+            Ok(_) => (Kind::Data, "the counter is gone, or is no longer a number".to_owned()),
+            Err(error) if is_constraint(&error) => (Kind::Constraint, error.to_string()),
+            Err(error) => return failure = Some(error),
+        };
+        let key = row(header.name, &names, &header, &change).key;
+        applied.conflicts.push(Conflict::new(kind, header.name, key, Some(reason)));
+        applied.rolled_back = true;
+    })?;
+    failure.map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Returns the equivalent policy for replaying our own changes.

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use maniac_base::Value;
-use maniac_changeset::{Record, TableHeader, Target, push_value};
+use maniac_changeset::{Change, Record, TableHeader, Target, push_value};
 use maniac_history::JsonObject;
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::{base_value, sql_value};
+use maniac_sqlite_host::{base_value, is_constraint, is_refusal, sql_value};
 use rusqlite::{Connection, Statement};
 
 use crate::error::{MergeError, Result};
@@ -107,6 +107,7 @@ pub struct TargetTable {
     rest: Vec<String>,
     /// The declared key's columns, if the changes are for rows with NULL in that key.
     pub null_key: Option<Vec<usize>>,
+    is_virtual: bool,
 }
 
 impl TargetTable {
@@ -130,7 +131,8 @@ impl TargetTable {
         let rowid = rowid.filter(has_rowid);
         let declared: Vec<usize> = (0..columns.len()).filter(|&n| columns[n].1 != 0).collect();
         let null_key = target.null_key.then(|| declared.iter().map(|n| n + 1).collect());
-        if declared.is_empty() && header.columns() == columns.len() && is_virtual(db, schema, target.table)? {
+        let is_virtual = is_virtual(db, schema, target.table)?;
+        if declared.is_empty() && header.columns() == columns.len() && is_virtual {
             // The first column of an R-Tree is its key, although it is not declared as one.
             columns[0].1 = 1;
         } else if declared.is_empty() || target.null_key {
@@ -160,6 +162,7 @@ impl TargetTable {
             names: columns.into_iter().map(|(name, _)| name).collect(),
             rest: further.iter().map(|(name, _)| quote_identifier(name)).chain(rowid).collect(),
             null_key,
+            is_virtual,
         })
     }
 
@@ -191,6 +194,21 @@ impl TargetTable {
         let tests: String = others().map(|(n, _)| format!(" AND {} IS ?", self.columns[n])).collect();
         let sql = format!("SELECT 1 FROM {}{}{tests}", self.quoted, self.by_key(1));
         Ok(statements.record(&sql, self.key_values(old).chain(others().map(|(_, value)| value)))?.is_some())
+    }
+
+    /// Returns an UPDATE of the row that has exactly the old values, if one statement can check that.
+    /// Its parameters are the defined values of `new` and then of `old`.
+    fn checked_update(&self, old: Record<'_>, new: Record<'_>) -> Option<String> {
+        let sets = Vec::from_iter(defined(new).map(|(n, _)| format!("{} = ?", self.columns[n])));
+        let tests = Vec::from_iter(defined(old).map(|(n, _)| match self.key.iter().find(|(column, _)| *column == n) {
+            Some((_, collate)) => format!("{} = ?{collate}", self.columns[n]),
+            None => format!("+{} IS ? COLLATE BINARY", self.columns[n]),
+        }));
+        (!self.is_virtual
+            && self.null_key.is_none()
+            && !sets.is_empty()
+            && self.key_values(old).count() == self.key.len())
+        .then(|| format!("UPDATE OR ABORT {} SET {} WHERE {}", self.quoted, sets.join(", "), tests.join(" AND ")))
     }
 
     pub fn delete(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<usize> {
@@ -279,5 +297,38 @@ impl TargetTable {
             defined(record).for_each(|(n, value)| object.add(&self.names[n], &value));
         }
         object.finish()
+    }
+}
+
+/// Applies the updates of one table that have no conflict, each with a single statement.
+#[derive(Default)]
+pub struct CheckedUpdates<'c> {
+    /// The statements, by which fields of both records are defined.
+    statements: HashMap<Vec<u8>, Option<Statement<'c>>>,
+    mask: Vec<u8>,
+}
+
+impl<'c> CheckedUpdates<'c> {
+    /// Returns false if nothing has changed, and the change needs a closer look.
+    pub fn run(&mut self, db: &'c Connection, table: &TargetTable, change: &Change<'_>) -> rusqlite::Result<bool> {
+        let (Some(old), Some(new)) = (change.old, change.new) else { return Ok(false) };
+        self.mask.clear();
+        self.mask.extend(new.fields().chain(old.fields()).map(|field| u8::from(field.is_defined())));
+        if !self.statements.contains_key(&self.mask) {
+            // With very many columns, the statement exceeds SQLite's limits.
+            let statement = match table.checked_update(old, new).map(|sql| db.prepare(&sql)).transpose() {
+                Err(error) if is_refusal(&error) => None,
+                statement => statement?,
+            };
+            self.statements.insert(self.mask.clone(), statement);
+        }
+        let Some(Some(statement)) = self.statements.get_mut(&self.mask) else { return Ok(false) };
+        for (n, value) in new.values().chain(old.values()).flatten().enumerate() {
+            statement.raw_bind_parameter(n + 1, sql_value(&value))?;
+        }
+        match statement.raw_execute() {
+            Err(error) if is_constraint(&error) => Ok(false),
+            rows => Ok(rows? > 0),
+        }
     }
 }

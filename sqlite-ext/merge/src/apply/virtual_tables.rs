@@ -11,10 +11,9 @@ use crate::conflict::Conflict;
 use crate::error::Result;
 use crate::planner::{self, Index, IndexStep, MergePlan, ShadowChanges, Translated};
 
-/// Returns a conflict for each virtual table that cannot be merged, or whose module this connection
-/// lacks.
+/// Returns a conflict for each virtual table whose module this connection lacks.
 pub fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
-    let mut refused = plan.refusals.clone();
+    let mut refused = Vec::new();
     let needed = plan.indexes.iter().filter(|index| index.step != IndexStep::Reread);
     for table in needed.map(|index| &index.table).collect::<BTreeSet<_>>() {
         let prepared = db.prepare(&format!("SELECT 1 FROM main.{}", quote_identifier(table)));

@@ -21,6 +21,8 @@ pub struct Side<'m> {
     pub schema: &'m Schema,
     pub table: &'m SideTable,
     pub written: &'m WrittenColumns,
+    /// True if the side's new columns are dropped ones that come back. Later rows get the default.
+    pub restores: bool,
 }
 
 /// A table in the ancestor.
@@ -51,7 +53,8 @@ impl Ancestor<'_> {
             }
             let repeated = self.backfilled(other)?;
             let is_own = |column: &&str| !repeated.iter().any(|known| known.eq_ignore_ascii_case(column));
-            let is_also_added = |column: &&str| self.is_added(migrated, column) && self.is_added(other, column);
+            let is_also_added =
+                |column: &&str| self.is_added(migrated, column) && (migrated.restores || self.is_added(other, column));
             let mut backfilled = self.backfilled(migrated)?.into_iter().filter(is_own);
             if let Some(column) = backfilled.find(|column| !is_also_added(column)) {
                 return Ok(Some(format!(

@@ -8,6 +8,7 @@
 //!
 //! - `plan` defines the result: statements, changesets and conflicts.
 //! - `bases` checks that all merge bases give the same result.
+//! - `scope` and `later_writes` select the changes of a repair, and find its further conflicts.
 //! - `descent` matches each side's tables with the ancestor's, and `lineages` joins both sides.
 //! - `tables` decides the outcome for each table, and `columns` merges two definitions.
 //! - `migrations` finds backfills and renames that have missed the other side's rows.
@@ -21,6 +22,7 @@ mod bases;
 mod columns;
 mod descent;
 mod key;
+mod later_writes;
 mod lineages;
 mod migrations;
 mod moves;
@@ -30,6 +32,7 @@ mod renumbering;
 mod rows;
 mod scan;
 mod schema;
+mod scope;
 mod settings;
 mod shape;
 mod tables;
@@ -44,6 +47,7 @@ use maniac_sqlite_format::{Database, Encoding, Schema, Table};
 use maniac_store::{MergeBases, Snapshot};
 
 use self::descent::descent;
+use self::later_writes::LaterWrites;
 use self::lineages::Schemas;
 use self::migrations::{Ancestor, Side};
 pub use self::plan::{Index, IndexStep, KeyCollision, MergePlan, Renumbered, SchemaObject, Statement};
@@ -51,6 +55,7 @@ pub use self::renames::Rename;
 use self::renumbering::Renumbering;
 pub use self::renumbering::{Constraints, Reference};
 pub use self::schema::in_main;
+pub use self::scope::Scope;
 use self::tables::{Edited, edited};
 pub use self::virtual_tables::{ShadowChanges, Translated, content_query, translate};
 use self::written_columns::WrittenColumns;
@@ -72,6 +77,8 @@ pub struct MergeOptions<'o> {
     pub has_their_order: bool,
     /// Our constraints, if rows that collide under an automatic id are to be renumbered.
     pub renumber: Option<&'o Constraints>,
+    /// Present for a repair.
+    pub scope: Option<&'o Scope>,
 }
 
 /// Plans how to apply to `ours` the changes that `theirs` has made since their merge bases.
@@ -99,9 +106,9 @@ fn plan_from(
     base: &Snapshot,
     ours: &Snapshot,
     theirs: &Snapshot,
-    MergeOptions { policy, renames, theirs_first, has_their_order, renumber }: MergeOptions<'_>,
+    MergeOptions { policy, renames, theirs_first, has_their_order, renumber, scope }: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
-    let (mut their_changes, has_schema_changes) = scan::changes(base, theirs)?;
+    let (mut their_changes, mut has_schema_changes) = scan::changes(base, theirs)?;
     let mut plan = MergePlan { by_hidden_rowid: their_changes.sibling(), ..MergePlan::default() };
     let settings = settings::Sides::read(base, ours, theirs)?;
     if their_changes.rows() == 0 && !has_schema_changes && !settings.changed_there() {
@@ -110,6 +117,11 @@ fn plan_from(
     plan.source_changed = true;
     let (mut our_changes, _) = scan::changes(base, ours)?;
     let mut schemas = Schemas { base: schema_of(base)?, ours: schema_of(ours)?, theirs: schema_of(theirs)? };
+    let (changed_at_first, is_revert) = (their_changes.tables(), scope.is_some_and(|scope| scope.is_revert));
+    let only_table = scope.and_then(|scope| scope.table.as_deref());
+    if let Some((scope, table)) = scope.zip(only_table) {
+        has_schema_changes = scope.select(table, &mut schemas, &mut their_changes)?;
+    }
     let our_tables = descent((base, &schemas.base), (ours, &schemas.ours), renames, &mut our_changes)?;
     let their_tables = descent((base, &schemas.base), (theirs, &schemas.theirs), renames, &mut their_changes)?;
     let is_used = |rename: &&Rename| {
@@ -120,11 +132,23 @@ fn plan_from(
     if let Some(Rename { from, to }) = renames.iter().find(|rename| !is_used(rename)).cloned() {
         return Err(MergeError::BadRename { from, to });
     }
+    let (there, mut contested) = (edited(&their_changes, &schemas.theirs), Vec::new());
+    if let Some(scope) = scope {
+        let later = LaterWrites::read(&their_changes, [base, ours], &our_changes, scope.checks_each_version)?;
+        plan.increments = scope.take_increments(&schemas, &mut their_changes)?;
+        contested = later.contest(&mut their_changes, false, &schemas, policy)?;
+        contested.extend(later.contest(&mut plan.increments, true, &schemas, policy)?);
+        // REPLACE deletes rows without triggers. Before 3.35, SQLite disables TEMP triggers too.
+        plan.allows_temp_triggers = !has_schema_changes
+            && policy != Policy::Theirs
+            && renumber.is_none()
+            && rusqlite::version_number() >= 3_035_000;
+    }
     let edited = Edited {
         columns_here: WrittenColumns::read(&our_changes, &schemas.ours)?,
         columns_there: WrittenColumns::read(&their_changes, &schemas.theirs)?,
         here: edited(&our_changes, &schemas.ours),
-        there: edited(&their_changes, &schemas.theirs),
+        there,
     };
     let mut lineages = lineages::lineages(&schemas.base, our_tables, their_tables);
     let mut decisions = tables::decide(
@@ -137,8 +161,15 @@ fn plan_from(
     );
     for (lineage, _) in lineages.iter().zip(&decisions).filter(|(_, decision)| !decision.resolved) {
         let (Some(table), Some(here), Some(there)) = (&lineage.base, &lineage.ours, &lineage.theirs) else { continue };
-        let here = Side { snapshot: ours, schema: &schemas.ours, table: here, written: &edited.columns_here };
-        let there = Side { snapshot: theirs, schema: &schemas.theirs, table: there, written: &edited.columns_there };
+        let here =
+            Side { snapshot: ours, schema: &schemas.ours, table: here, written: &edited.columns_here, restores: false };
+        let there = Side {
+            snapshot: theirs,
+            schema: &schemas.theirs,
+            table: there,
+            written: &edited.columns_there,
+            restores: is_revert,
+        };
         if !lineage.is_shadow() && !lineage.is_virtual() {
             let reason = Ancestor { snapshot: base, schema: &schemas.base, table }.incomplete_migration(here, there)?;
             plan.schema_conflicts.extend(reason.map(|reason| tables::conflict(lineage, reason, policy)));
@@ -161,6 +192,9 @@ fn plan_from(
         lineages: &mut lineages,
         decisions: &mut decisions,
         plan: &mut plan,
+        is_partial: only_table.is_some() || policy == Policy::Ours && !contested.is_empty(),
+        is_script: scope.is_some_and(|scope| scope.is_script),
+        changed_at_first: &changed_at_first,
     };
     let replaced = merge.run()?;
     let theirs_whole = |name: &str| {
@@ -218,9 +252,18 @@ fn plan_from(
         whole: &whole,
         replaced: &replaced,
         renumber,
+        is_revert,
     };
     rows::plan(&sides, &mut plan)?;
-    settings.numbers(&mut plan);
+    later_writes::add_conflicts(&mut plan.conflicts, contested);
+    for (lineage, decision) in lineages.iter().zip(&decisions) {
+        plan.tables.tables.extend(decision.merged.iter().map(|merged| merged.table.clone()));
+        let overwritten = lineage.ours.iter().filter(|ours| decision.overwrites(&ours.table));
+        plan.overwritten.extend(overwritten.map(|ours| ours.table.name.clone()));
+    }
+    if only_table.is_none() {
+        settings.numbers(&mut plan);
+    }
     settings.counters(&lineages, &decisions, &mut plan);
     Ok(plan)
 }

@@ -1,7 +1,7 @@
 //! The result of planning a merge: statements, changesets and conflicts.
 
 use maniac_base::Value;
-use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_format::{Schema, quote_identifier};
 
 use crate::conflict::Conflict;
 use crate::spool::Spool;
@@ -66,6 +66,16 @@ pub struct MergePlan {
     pub indexes: Vec<Index>,
     /// The virtual tables that can't be merged.
     pub refusals: Vec<Conflict>,
+    /// The merged tables, which name the fields of the changesets.
+    pub tables: Schema,
+    /// The tables that are dropped or refilled, or lose a column.
+    pub overwritten: Vec<String>,
+    /// Updates whose new values are added to the current ones.
+    pub increments: Spool,
+    /// True if TEMP triggers would see every change of a row.
+    pub allows_temp_triggers: bool,
+    /// The triggers that run during the merge, because they only maintain a virtual table.
+    pub index_triggers: Vec<SchemaObject>,
 }
 
 /// Our row that gets a new id, because both sides inserted a row under its old one.
@@ -125,6 +135,30 @@ impl MergePlan {
     /// Adds a statement that consists of `command` and the name of a table.
     pub(super) fn push_for_table(&mut self, command: &str, table: &str) {
         self.push("table", table, format!("{command} main.{}", quote_identifier(table)));
+    }
+
+    /// Returns the tables and other objects that the plan changes under every policy.
+    pub fn touched_tables(&self) -> Vec<String> {
+        let with_rows = [&self.changes, &self.appended, &self.increments].into_iter().flat_map(Spool::tables);
+        self.statements.iter().map(|statement| statement.name.clone()).chain(with_rows).collect()
+    }
+
+    /// Returns the statements that create and that drop TEMP copies of `index_triggers`.
+    pub fn temp_triggers(&self) -> [Vec<String>; 2] {
+        let statements = |SchemaObject { name, sql, .. }: &SchemaObject| {
+            (sql.replacen("CREATE", "CREATE TEMP", 1), format!("DROP TRIGGER temp.{}", quote_identifier(name)))
+        };
+        self.index_triggers.iter().map(statements).unzip::<_, _, Vec<_>, Vec<_>>().into()
+    }
+
+    /// Returns true if the plan is safe on a newer state with the same schema, because applying it
+    /// compares each value that it overwrites.
+    pub fn checks_every_write(&self) -> bool {
+        self.statements.is_empty()
+            && self.reshaped.is_empty()
+            && self.numbers.is_empty()
+            && self.counters.is_empty()
+            && self.indexes.iter().all(|index| matches!(index.step, IndexStep::Write | IndexStep::Rebuild))
     }
 
     /// Returns true if the plan has statements to run or schema objects to check.

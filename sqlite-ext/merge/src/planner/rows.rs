@@ -30,6 +30,7 @@ pub struct Sides<'m> {
     pub replaced: &'m Replacements,
     /// Present if rows that collide under an id are both kept.
     pub renumber: Option<&'m Constraints>,
+    pub is_revert: bool,
 }
 
 /// Identifies a row by its normalized key in the merged table.
@@ -241,6 +242,13 @@ impl<'m> Rows<'m> {
     ) {
         let mut report = MergedRows::beside(self.sides.whole);
         self.both(part, shape, theirs, ours, &mut report);
+        // Our deletion of a row whose column a revert restores is replayed under every policy.
+        if let ([(_, deletion)], [(_, update)]) = (ours, theirs)
+            && (deletion.op, update.op) == (Op::Delete, Op::Update)
+            && report.conflicts.is_empty()
+        {
+            return take(shape, &shape.ours, deletion, &mut replayed.changes);
+        }
         output.conflicts.append(&mut report.conflicts);
         output.collisions.append(&mut report.collisions);
         self.both(part, &shape.swapped(), ours, theirs, replayed);
@@ -318,6 +326,11 @@ impl<'m> Rows<'m> {
                 Some((Op::Delete, bytes(&old)))
             }
             (Some(_), Some(their_new), Some(before), None) => {
+                // A restored column needs no value for a deleted row.
+                let mut columns = their_new.iter().zip(&shape.ours);
+                if self.sides.is_revert && columns.all(|(new, ours)| !new.is_defined() || ours.is_none()) {
+                    return;
+                }
                 output.conflicting.whole(shape, Op::Insert, &overlaid(&before, &their_new));
                 None
             }

@@ -168,14 +168,12 @@ pub fn bytes(fields: &[Field<'_>]) -> Vec<u8> {
 
 /// Returns the old and the new record of an UPDATE.
 fn update(header: &TableHeader<'_>, old: &[Field<'_>], new: &[Field<'_>]) -> (Vec<u8>, Vec<u8>) {
-    let mut records = (Vec::new(), Vec::new());
+    let buffer = |row: &[Field<'_>]| Vec::with_capacity(row.iter().map(|field| field.bytes().len()).sum());
+    let mut records = (buffer(old), buffer(new));
     for (n, (old, new)) in old.iter().zip(new).enumerate() {
         let differs = !header.is_key(n) && old.is_defined() && new.is_defined() && old != new;
-        let kept = |field: &Field<'_>, keep: bool| {
-            if keep { field.bytes().to_vec() } else { Field::UNDEFINED.bytes().to_vec() }
-        };
-        records.0.extend(kept(old, differs || header.is_key(n)));
-        records.1.extend(kept(new, differs));
+        records.0.extend_from_slice(if differs || header.is_key(n) { old } else { &Field::UNDEFINED }.bytes());
+        records.1.extend_from_slice(if differs { new } else { &Field::UNDEFINED }.bytes());
     }
     records
 }

@@ -54,6 +54,16 @@ pub struct Decision {
 }
 
 impl Decision {
+    /// Returns true if values of `ours` are discarded, or its rows cannot be copied to the new table.
+    pub fn overwrites(&self, ours: &Table) -> bool {
+        self.drop
+            || self.merged.as_ref().filter(|_| self.make).is_some_and(|MergedTable { table, from_ours, .. }| {
+                let mut added = table.changeset_columns().filter(|(n, _)| from_ours[*n].is_none());
+                added.any(|(_, column)| column.not_null && column.default_sql.is_none())
+                    || ours.changeset_columns().any(|(n, _)| !from_ours.contains(&Some(n)))
+            })
+    }
+
     fn ours(lineage: &Lineage) -> Decision {
         let merged = lineage.ours.as_ref().map(|ours| MergedTable {
             table: ours.table.clone(),

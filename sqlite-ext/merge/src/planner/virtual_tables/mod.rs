@@ -12,6 +12,7 @@ mod apply;
 mod content;
 mod read;
 mod replaced;
+mod triggers;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub use self::replaced::Replacements;
 use self::replaced::ShadowRule;
 use super::columns::MergedTable;
 use super::lineages::{Lineage, Schemas, SideTable};
-use super::plan::{Index, IndexStep, MergePlan};
+use super::plan::{Index, IndexStep, MergePlan, SchemaObject};
 use super::scan;
 use super::tables::{Decision, RowsFrom, identity};
 use crate::conflict::Conflict;
@@ -50,6 +51,11 @@ pub struct Merge<'m> {
     pub lineages: &'m mut [Lineage],
     pub decisions: &'m mut [Decision],
     pub plan: &'m mut MergePlan,
+    /// True if some of their changes have been left out, so that their indexes do not fit.
+    pub is_partial: bool,
+    pub is_script: bool,
+    /// The tables that their side has changed, including those that are left out.
+    pub changed_at_first: &'m HashSet<String>,
 }
 
 /// A virtual table as it is in the ancestor, on our side and on their side.
@@ -110,6 +116,11 @@ impl Merge<'_> {
             }
         }
         let Decision { make, drop, rows, .. } = self.decisions[n];
+        if let Some(ours) = trio.ours.filter(|_| !make && !drop)
+            && self.leave_to_triggers(ours)
+        {
+            return Ok(());
+        }
         match (trio.ours, trio.theirs) {
             (_, Some(theirs)) if make => self.take_over(n, theirs, replaced),
             (Some(ours), Some(theirs)) if rows == RowsFrom::Both || !ours.known => {
@@ -118,6 +129,43 @@ impl Merge<'_> {
             (Some(ours), theirs) if !drop => self.index_of_other_table(ours, theirs, false),
             _ => Ok(()),
         }
+    }
+
+    /// Lets a repair run the triggers that maintain an index, instead of rebuilding or merging it.
+    /// Returns true if the index needs no other treatment.
+    fn leave_to_triggers(&mut self, index: &VirtualTable) -> bool {
+        let (name, schema) = (&index.table.name, self.schemas.ours.clone());
+        let is_changed = |table: &str| self.changed_there.contains(&table.to_ascii_lowercase());
+        let triggers = schema.rows.iter().filter(|row| row.kind == "trigger");
+        let writers = Vec::from_iter(triggers.filter(|row| row.sql.as_deref().is_some_and(|sql| mentions(sql, name))));
+        let is_source = |maintained: &str| match &index.content {
+            Content::External { table, .. } => table.eq_ignore_ascii_case(maintained),
+            Content::Opaque => index.known,
+            Content::Documents { .. } | Content::Entries { .. } => self.is_partial,
+        };
+        if self.plan.allows_temp_triggers
+            && triggers::maintained_table(&writers, name).is_some_and(|table| is_changed(table) && is_source(table))
+            && writers.iter().all(|trigger| self.schemas.base.rows.iter().any(|row| row.sql == trigger.sql))
+            && !index.shadow("config").is_some_and(|settings| is_changed(&settings.name))
+        {
+            self.plan.index_triggers.extend(writers.iter().map(|row| SchemaObject {
+                kind: row.kind.clone(),
+                name: row.name.clone(),
+                sql: row.sql.clone().unwrap_or_default(),
+            }));
+            self.then(index, IndexStep::Write);
+            return true;
+        }
+        let is_torn = self.is_partial
+            && !matches!(index.content, Content::External { .. })
+            && index.storage.iter().any(|table| self.changed_at_first.contains(&table.name.to_ascii_lowercase()))
+            && writers.iter().any(|trigger| is_changed(&trigger.table_name));
+        if is_torn {
+            let reason =
+                "its triggers cannot be run alone, so it would not match a part of the changes; take all of them";
+            self.plan.refusals.push(Conflict::of_virtual_table(name, reason));
+        }
+        is_torn
     }
 
     /// Plans to copy their whole content into a newly created virtual table.
@@ -284,7 +332,8 @@ impl Merge<'_> {
             }
             Content::External { table, .. } => {
                 let content_changed = self.changed_here.contains(&table.to_ascii_lowercase());
-                if !here && !content_changed && !self.is_view(table) && !self.is_renumbered(theirs) {
+                let may_copy = !self.is_partial && !self.is_script;
+                if may_copy && !here && !content_changed && !self.is_view(table) && !self.is_renumbered(theirs) {
                     self.take_rows(ours, theirs, replaced);
                 } else {
                     self.index_of_other_table(ours, Some(theirs), true)?;

@@ -1,0 +1,99 @@
+//! Loads the extensions that a schema needs, and keeps queries off the indexes of missing ones.
+
+use std::path::PathBuf;
+
+use maniac_base::Kind;
+use sqlite_maniac::rusqlite::{self, Connection, LoadExtensionGuard, Statement};
+
+use crate::failure::{Failure, Result};
+
+#[allow(unsafe_code)]
+pub fn load(db: &Connection, libraries: &[PathBuf]) -> Result {
+    libraries.iter().try_for_each(|library| {
+        // The dynamic loader does not look for a bare name in the working directory.
+        let path = if library.is_file() { std::path::absolute(library)? } else { library.clone() };
+        // SAFETY: the user has named the library, and no SQL of theirs runs while loading is allowed.
+        let loaded = unsafe { LoadExtensionGuard::new(db).and_then(|_guard| db.load_extension(path, None::<&str>)) };
+        loaded.map_err(|error| Failure::new(Kind::Input, format!("cannot load {}: {error}", library.display())))
+    })
+}
+
+/// An index whose entries this SQLite cannot compute. Its writer may keep them elsewhere, as libSQL
+/// does for vectors, and SQLite would still count the table's rows in it.
+struct ForeignIndex {
+    /// The number of the database, and the root page.
+    tree: (i64, i64),
+    name: String,
+    reason: String,
+}
+
+/// Refuses the statements that would read a [`ForeignIndex`].
+#[derive(Default)]
+pub struct IndexGuard {
+    /// True if the databases have no such index. This SQLite cannot create one.
+    is_clear: bool,
+}
+
+impl IndexGuard {
+    pub fn check(&mut self, db: &Connection, statement: &Statement<'_>) -> Result {
+        let sql = statement.expanded_sql().unwrap_or_default();
+        let starts_with = |word: &str| first_word(&sql).eq_ignore_ascii_case(word);
+        self.is_clear &= !starts_with("attach");
+        // Preparing a pragma again could execute it.
+        if self.is_clear || ["attach", "explain", "pragma"].into_iter().any(starts_with) {
+            return Ok(());
+        }
+        // A statement that has compiled although the schema is unreadable uses no table.
+        let indexes = match foreign_indexes(db) {
+            Err(error) if error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseCorrupt) => return Ok(()),
+            indexes => indexes?,
+        };
+        self.is_clear = indexes.is_empty();
+        if self.is_clear {
+            return Ok(());
+        }
+        let mut program = db.prepare(&format!("EXPLAIN {}", skip_comments(&sql)))?;
+        for step in program.query_map([], |row| Ok((row.get::<_, String>(1)?, (row.get(4)?, row.get(3)?))))? {
+            let (opcode, tree) = step?;
+            if matches!(opcode.as_str(), "OpenRead" | "ReopenIdx")
+                && let Some(ForeignIndex { name, reason, .. }) = indexes.iter().find(|index| index.tree == tree)
+            {
+                let message = format!(
+                    "the statement would read the index {name}, which this SQLite cannot evaluate ({reason}). Write \
+                     NOT INDEXED after the table's name, or give the extension with --load"
+                );
+                return Err(Failure::new(Kind::Input, message));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn skip_comments(mut sql: &str) -> &str {
+    loop {
+        sql = sql.trim_start_matches(|letter: char| letter.is_whitespace() || matches!(letter, ';' | '\u{feff}'));
+        let comment = |(start, end)| sql.strip_prefix(start)?.split_once(end);
+        let Some((_, rest)) = [("--", "\n"), ("/*", "*/")].into_iter().find_map(comment) else { return sql };
+        sql = rest;
+    }
+}
+
+fn first_word(sql: &str) -> &str {
+    skip_comments(sql).split(|letter: char| !letter.is_ascii_alphabetic()).next().unwrap_or_default()
+}
+
+fn foreign_indexes(db: &Connection) -> rusqlite::Result<Vec<ForeignIndex>> {
+    let pairs = |sql: &str| -> rusqlite::Result<Vec<(i64, String)>> {
+        let quoted = |name: String| format!("\"{}\"", name.replace('"', "\"\""));
+        db.prepare(sql)?.query_map([], |row| Ok((row.get(0)?, quoted(row.get(1)?))))?.collect()
+    };
+    let mut found = Vec::new();
+    for (number, schema) in pairs("PRAGMA database_list")? {
+        for (root, name) in pairs(&format!("SELECT rootpage, name FROM {schema}.sqlite_schema WHERE type = 'index'"))? {
+            if let Err(error) = db.prepare(&format!("REINDEX {schema}.{name}")) {
+                found.push(ForeignIndex { tree: (number, root), name, reason: Failure::from(error).message });
+            }
+        }
+    }
+    Ok(found)
+}

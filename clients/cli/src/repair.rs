@@ -1,0 +1,54 @@
+//! Shows, prints or applies a revert or a merge for a followed file.
+
+use std::io::{BufWriter, Write, stdout};
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::Value;
+use sqlite_maniac::rusqlite::{Connection, OpenFlags};
+
+use crate::args::Repair;
+use crate::context::{Context, Session};
+use crate::failure::Result;
+use crate::{diff_view, extensions, signals};
+
+/// SQLite's own growing pauses would seldom find the lock of a busy application free.
+const BUSY_PAUSE: Duration = Duration::from_millis(1);
+const MAX_BUSY_PAUSES: i32 = 10_000;
+
+/// Returns the file that the session's branch follows.
+pub fn followed_file(session: &Session) -> Result<Option<String>> {
+    let file = session.value("SELECT max(file) FROM maniac_follower WHERE maniac_branch() = 'main'", [])?;
+    Ok(file.as_str().map(str::to_owned))
+}
+
+/// Opens the followed file as an ordinary client, with its store attached.
+pub fn open_file(context: &Context, session: &Session, store: &Path, args: &Repair) -> Result<Session> {
+    // The checks need the file's current header, and the repair should be a version of its own.
+    session.value("SELECT maniac_follow(?)", [followed_file(session)?.unwrap_or_default()])?;
+    let path = session.value("SELECT maniac_writable_file()", [])?;
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_URI;
+    let mut db = Connection::open_with_flags_and_vfs(path.as_str().unwrap_or_default(), flags, c"unix")?;
+    db.busy_handler(Some(|pauses| pauses < MAX_BUSY_PAUSES && signals::sleep(BUSY_PAUSE).is_ok()))?;
+    extensions::load(&db, &args.load)?;
+    // This also reads the text encoding, which ATTACH needs.
+    db.execute_batch("PRAGMA synchronous = FULL")?;
+    db.execute("ATTACH ? AS maniac", [context.locate(store)?.uri(None, None) + "&mode=ro"])?;
+    Ok(Session::of(db))
+}
+
+pub fn print_diff(context: &Context, session: &Session, request: &Value) -> Result {
+    diff_view::print(context.output, session, "SELECT * FROM maniac_repair_diff(?)", [request.to_string()])
+}
+
+pub fn print_sql(context: &Context, session: &Session, request: &Value) -> Result {
+    const QUERY: &str = "SELECT sql FROM maniac_repair_sql(?)";
+    if context.output.json {
+        return session.print(context.output, QUERY, [request.to_string()]);
+    }
+    let mut out = BufWriter::new(stdout().lock());
+    for line in session.connection().prepare(QUERY)?.query_map([request.to_string()], |row| row.get::<_, String>(0))? {
+        writeln!(out, "{}", line.map_err(|error| session.explain(error))?)?;
+    }
+    Ok(out.flush()?)
+}

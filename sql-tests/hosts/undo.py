@@ -1,0 +1,332 @@
+"""`maniac revert` and `maniac merge` on a followed file."""
+
+import contextlib
+import itertools
+import os
+import pathlib
+import random
+import shutil
+import subprocess
+import threading
+
+from following import (
+    MANIAC,
+    STORE,
+    Service,
+    assert_equal_to_file,
+    catch_up,
+    connect,
+    create,
+    maniac,
+    maniac_json,
+    run_case,
+    value,
+)
+from polling import eventually
+
+SCHEMA = """
+CREATE TABLE project(id INTEGER PRIMARY KEY, name TEXT UNIQUE, issues INT DEFAULT 0 CHECK (issues >= 0));
+CREATE TABLE issue(id INTEGER PRIMARY KEY, project REFERENCES project ON DELETE CASCADE, title, score);
+CREATE TABLE label(issue INT REFERENCES issue ON DELETE CASCADE, name, PRIMARY KEY (issue, name)) WITHOUT ROWID;
+CREATE TABLE audit(what);
+CREATE TRIGGER opened AFTER INSERT ON issue BEGIN
+    UPDATE project SET issues = issues + 1 WHERE id = new.project; INSERT INTO audit VALUES ('opened ' || new.id); END;
+CREATE TRIGGER closed AFTER DELETE ON issue BEGIN
+    UPDATE project SET issues = issues - 1 WHERE id = old.project; INSERT INTO audit VALUES ('closed ' || old.id); END;
+"""
+# The triggers of `rebuilt` use SELECT, so a repair does not run them.
+INDEXES = {"own": "", "external": ", content=issue, content_rowid=id", "rebuilt": ", content=issue, content_rowid=id", "bare": ", content=''"}
+COUNTER = "--counter", "project.issues"
+
+
+def fill(db):
+    db.executescript("PRAGMA foreign_keys = ON; BEGIN;" + SCHEMA)
+    script = ""
+    for name, options in INDEXES.items():
+        add = f"INSERT INTO {name}(rowid, title) " + ("SELECT new.id, new.title;" if name == "rebuilt" else "VALUES (new.id, new.title);")
+        remove = f"INSERT INTO {name}({name}, rowid, title) VALUES ('delete', old.id, old.title);" if options else "DELETE FROM own WHERE rowid = old.id;"
+        script += f"""CREATE VIRTUAL TABLE {name} USING fts5(title{options});
+            CREATE VIRTUAL TABLE temp.{name}_terms USING fts5vocab(main, {name}, instance);
+            CREATE TRIGGER {name}_i AFTER INSERT ON issue BEGIN {add} END;
+            CREATE TRIGGER {name}_d AFTER DELETE ON issue BEGIN {remove} END;
+            CREATE TRIGGER {name}_u AFTER UPDATE OF title ON issue BEGIN {remove} {add} END;"""
+    db.executescript(f"""BEGIN; {script}
+        INSERT INTO project(id, name) VALUES (1, 'a'), (2, 'b'), (3, 'c'), (4, 'd');
+        INSERT INTO issue SELECT 4 * (q.id - 1) + p.id, p.id, p.name || ' ' || q.name, 0 FROM project p, project q;
+        INSERT INTO label SELECT id, 'bug' FROM issue WHERE id <= 8; COMMIT""")
+    return db
+
+
+def state(db):
+    tables = ["project", "issue", "label", "audit", "own", *(f"{name}_terms" for name in INDEXES)]
+    tables.append("(SELECT sql FROM sqlite_schema WHERE type = 'trigger')")
+    # A vocabulary table does not notice by itself that another connection has changed its index.
+    for name in INDEXES:
+        db.execute(f"SELECT rowid FROM {name}('a')").fetchall()
+    return {table: sorted(map(repr, db.execute(f"SELECT * FROM {table}"))) for table in tables}
+
+
+def replay(*statements):
+    db = fill(connect(":memory:"))
+    db.executescript(";".join(statements))
+    return state(db)
+
+
+def commit(db, sql):
+    db.executescript(f"BEGIN IMMEDIATE; {sql}; COMMIT")
+    return catch_up()
+
+
+def revert(*arguments, code=0):
+    return maniac("revert", "app.db", *arguments, code=code)
+
+
+def shell(script):
+    return subprocess.run(["sqlite3", "-init", "/dev/null", "app.db"], input=script, text=True, capture_output=True).stderr
+
+
+def undo(flag, *arguments):
+    output = revert(*arguments, flag)
+    errors = shell(output) if flag == "--sql" else ""
+    assert not errors, (errors, output)
+
+
+def preview_and_apply():
+    db = fill(create())
+    with Service():
+        later = []
+        for number, flag in enumerate(["--apply", "--sql"]):
+            bad = commit(db, "DELETE FROM issue WHERE id = 1")
+            later.append(f"INSERT INTO issue VALUES ({20 + number}, 1, 'later', x'00ff')")
+            head = commit(db, later[-1])
+            assert "project.issues changed again" in revert(bad, code=3), "the count is as before the mistake, and must not stay so"
+            assert "issues + 1" in revert(bad, *COUNTER)
+            assert "Dry run" in revert(bad, *COUNTER, "--apply", "--dry-run")
+            assert catch_up() == head
+            undo(flag, bad, *COUNTER)
+            assert state(db) == replay(*later) and catch_up() == head + 1
+            revert(bad, *COUNTER, flag, code=3)
+            undo(flag, commit(db, "DELETE FROM project"))
+            assert state(db) == replay(*later)
+        assert_equal_to_file()
+    assert "first copy" in revert(1, "--apply", "--yes", code=1)
+
+
+def selection():
+    db = fill(create("encoding = 'UTF-16le'"))
+    with Service():
+        start = catch_up()
+        commit(db, "UPDATE issue SET title = 'oops'; UPDATE project SET name = id; PRAGMA user_version = 7")
+        end = commit(db, "UPDATE issue SET score = 1")
+        undo("--apply", f"{start}..{end}", "--table", "issue", "--key", 3)
+        assert state(db) == replay("UPDATE issue SET title = 'oops', score = 1 WHERE id <> 3; UPDATE project SET name = id")
+        undo("--sql", f"{start}..", "--table", "ISSUE")
+        assert state(db) == replay("UPDATE project SET name = id") and value(db, "PRAGMA user_version") == 7
+        maniac("revert", STORE, f"{start}..", "--apply")
+        assert state(db) == replay() and value(db, "PRAGMA user_version") == 0
+        assert "no such table" in revert(end, "--table", "typo", code=1)
+        assert "virtual table own" in revert(end, "--table", "own_data", code=1)
+
+
+def conflicts():
+    db = fill(create())
+    with Service():
+        for mistake, later, kind in [
+            ("UPDATE issue SET score = 1", ["UPDATE issue SET score = 2 WHERE id = 16"], "both changed"),
+            ("UPDATE issue SET score = 3", ["UPDATE issue SET score = 4 WHERE id = 9", "UPDATE issue SET score = 3"], "both changed"),
+            ("INSERT INTO t VALUES (1, 1)", ["DELETE FROM t", "INSERT INTO t VALUES (1, 1)"], "both changed"),
+            ("DELETE FROM t", ["INSERT INTO t(v) VALUES (2)"], "both changed"),
+            ("UPDATE project SET name = id", ["INSERT INTO project VALUES (5, 'd', 0)"], "constraint"),
+            ("INSERT INTO project VALUES (6, 'f', 0)", ["UPDATE issue SET project = '6' WHERE id = 16"], "foreign key"),
+            ("DELETE FROM label", ["DELETE FROM issue WHERE id = 2"], "foreign key"),
+        ]:
+            bad = commit(db, mistake)
+            script = revert(bad, "--sql")
+            head = [commit(db, sql) for sql in later][-1]
+            assert [row["kind"] for row in maniac_json("revert", "app.db", bad, "--apply", code=3)] == [kind], mistake
+            assert len(later) > 1 or "constraint failed" in shell(script), mistake
+            assert catch_up() == head, "nothing is half done"
+        undo("--apply", bad, "--ignore-foreign-keys")
+        for policy, expected in ("ours", "a b"), ("theirs", "a a"):
+            commit(db, "REPLACE INTO t VALUES (1, 'a'), (2, 'a')")
+            bad = commit(db, "UPDATE t SET v = NULL")
+            commit(db, "UPDATE t SET v = 'b' WHERE id = 2")
+            undo("--apply", bad, "--on-conflict", policy)
+            assert value(db, "SELECT group_concat(v, ' ') FROM t") == expected
+
+
+def dropped_objects():
+    db = create()
+    with Service():
+        for flag, column in ("--apply", "b"), ("--sql", "b"), ("--apply", "b NOT NULL"):
+            commit(db, f"""DROP TABLE IF EXISTS u; CREATE TABLE u(id INTEGER PRIMARY KEY AUTOINCREMENT, a, {column}); CREATE TABLE w(x);
+                INSERT INTO u VALUES (1, 1, 0.1), (2, 2, 'it''s'), (3, 3, 3); CREATE INDEX by_a ON u(a);
+                CREATE TRIGGER copy AFTER INSERT ON u BEGIN INSERT INTO t(v) VALUES (new.a); END; DELETE FROM t""")
+            schema = lambda: sorted(db.execute("SELECT sql FROM sqlite_schema"))
+            expected = [row for row in schema() if "w(x)" not in row[0]]
+            bad = commit(db, "DROP TABLE u; DROP TABLE w")
+            assert "+ CREATE TABLE u" in revert(bad)
+            undo(flag, bad, "--table", "u")
+            assert schema() == expected and value(db, "SELECT count(*) FROM t") == 0
+            bad = commit(db, "ALTER TABLE u DROP b")
+            commit(db, "UPDATE u SET a = 5 WHERE id = 1; DELETE FROM u WHERE id = 3" + "; INSERT INTO u(a) VALUES (4)" * (column == "b"))
+            undo(flag, bad)
+            assert db.execute("SELECT * FROM u").fetchall() == [(1, 5, 0.1), (2, 2, "it's")] + [(4, 4, None)] * (column == "b")
+            assert schema() == expected
+        assert "as a whole" in revert(commit(db, "CREATE TABLE new(x)"), "--sql", code=1)
+        assert_equal_to_file()
+
+
+def resync_and_branch():
+    db = create(journal_mode="delete")
+    maniac("follow", "app.db", "--once")
+    db.executescript("INSERT INTO t VALUES (1, 1); INSERT INTO t VALUES (2, 2)")
+    maniac("branch", "app.db", "fix")
+    for flags in ["--apply"], ["--sql"], ["--branch", "fix"]:
+        assert "several transactions" in revert(2, *flags, code=1)
+    assert "--yes" in subprocess.run([MANIAC, "revert", "app.db", "2"], check=True, capture_output=True, text=True).stderr
+    revert(2, "--branch", "fix", "--yes", "--table", "t", "--key", 1)
+    db.execute("INSERT INTO t VALUES (3, 3)")
+    assert [row["op"] for row in maniac_json("merge", "app.db", "fix")] == ["DELETE"]
+    assert maniac_json("merge", "app.db", "fix", "--apply")["rows"] == 1
+    assert value(db, "SELECT group_concat(id) FROM t") == "2,3" and value(db, "PRAGMA journal_mode") == "delete"
+    maniac("merge", "app.db", "fix", "--apply", code=3)
+
+
+def foreign_files():
+    def refused(text):
+        files = lambda: [path.read_bytes() for path in sorted(pathlib.Path().glob("app.db*")) if path.is_file()]
+        before = files()
+        message = revert(2, "--apply", "--yes", code=1)
+        assert text in message and files() == before, message
+
+    def start(setup):
+        shutil.rmtree(STORE, ignore_errors=True)
+        pathlib.Path("app.db").unlink(missing_ok=True)
+        assert not shell(f"{setup}\nCREATE TABLE IF NOT EXISTS t(v); CREATE TABLE u(x);")
+        maniac("follow", "app.db", "--once")
+        assert not shell("INSERT INTO u VALUES (1);")
+        catch_up()
+
+    start(".filectrl reserve_bytes 8")
+    refused("reserved bytes")
+    start("PRAGMA journal_mode = WAL;")
+    pathlib.Path("app.db-tshm").touch()
+    refused("-tshm")
+    os.remove("app.db-tshm")
+    start("""CREATE TABLE t(v, body TEXT); INSERT INTO t VALUES (1, 'a'); CREATE INDEX near ON t(v) WHERE 0; PRAGMA writable_schema = ON;
+        UPDATE sqlite_schema SET sql = 'CREATE INDEX near ON t(libsql_vector_idx(v))' WHERE name = 'near';""")
+    refused("index near")
+    for prefix in "", "SELECT 1 WHERE 0; ; /* comment */":
+        failed = subprocess.run([MANIAC, "sql", "app.db", f"{prefix} SELECT count(*) FROM t"], capture_output=True, text=True)
+        assert failed.returncode == 1 and 'index "near"' in failed.stderr, failed
+    assert maniac_json("sql", "app.db", "SELECT count(*) AS n FROM t NOT INDEXED") == [{"n": 1}]
+
+
+def loaded_extension():
+    # The entry point needs only sqlite3_create_collation, the 44th function of SQLite's table.
+    source = """static int compare(void *p, int m, const char *a, int n, const char *b) { return m - n; }
+        int sqlite3_extension_init(void *db, char **error, int (**api)(void *, const char *, int, void *, void *)) {
+            return api[43](db, "by_length", 1, 0, compare); }"""
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", "length.so"], input=source, text=True, check=True)
+    db = create()
+    db.create_collation("by_length", lambda a, b: len(a) - len(b))
+    db.executescript("CREATE INDEX short ON t(v COLLATE by_length); INSERT INTO t(v) VALUES ('aaa'), ('b'), ('cc')")
+    with Service():
+        bad = commit(db, "DELETE FROM t")
+        assert "--load" in revert(bad, "--apply", code=1)
+        undo("--apply", bad, "--load", "length.so")
+        assert value(db, "PRAGMA integrity_check") == "ok"
+        assert maniac("sql", "app.db", "--load", "length.so", "SELECT v FROM t ORDER BY v COLLATE by_length").split() == ["v", "b", "cc", "aaa"]
+
+
+def commit_after_the_plan():
+    """The application holds the write lock until the command has made its plan and waits."""
+    db = create()
+    db.executescript("INSERT INTO t VALUES (1, 1), (2, 2); CREATE TABLE log(x); INSERT INTO log VALUES ('a')")
+    with Service():
+        for mistake, later, code, query, expected in [
+            ("UPDATE t SET v = 0", "UPDATE t SET v = 9 WHERE id = 2", 3, "v) FROM t", "0,9"),
+            ("DELETE FROM log", "INSERT INTO log VALUES ('b')", 0, "x) FROM log", "b,a"),
+            ("CREATE TABLE u(x)", "INSERT INTO u VALUES ('kept')", 3, "x) FROM u", "kept"),
+            ("UPDATE t SET v = 5", "ALTER TABLE t RENAME TO renamed", 0, "v) FROM renamed", "0,9"),
+        ]:
+            bad = commit(db, mistake)
+            db.executescript(f"BEGIN IMMEDIATE; {later}")
+            command = subprocess.Popen([MANIAC, "revert", "app.db", str(bad), "--apply"], stdout=subprocess.DEVNULL)
+            status = pathlib.Path(f"/proc/{command.pid}/status")
+            eventually(lambda: int(status.read_text().split("\nvoluntary_ctxt_switches:")[1].split()[0]) > 200)
+            db.execute("COMMIT")
+            assert (command.wait(), value(db, f"SELECT group_concat({query}")) == (code, expected), mistake
+
+
+@contextlib.contextmanager
+def writer():
+    """Commits to the table t throughout a block, and then checks that no commit is lost."""
+    stop, outcome = threading.Event(), []
+
+    def write():
+        db = connect()
+        count = value(db, "SELECT count(*) FROM t")
+        while not stop.wait(0.003):
+            count += db.execute("INSERT INTO t(v) VALUES (randomblob(50))").rowcount
+        outcome.append(value(db, "SELECT count(*) FROM t") == count)
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
+    assert outcome == [True]
+
+
+def random_histories(journal_mode="wal", follower=Service):
+    seed = int(os.environ.get("MANIAC_SEED", 1))
+    rng, ids = random.Random(seed), itertools.count(100)
+    db, history = fill(create(journal_mode=journal_mode)), []
+
+    def transaction(skipped):
+        """Returns SQL, and the values that it writes, as pairs of an issue and a column."""
+        free = [row for row in db.execute("SELECT id, project FROM issue ORDER BY id") if row[0] not in skipped]
+        (issue, project), new = rng.choice(free[:4]), next(ids)
+        whole = lambda issue: {(issue, column) for column in ("title", "score", "label")}
+        return rng.choice([
+            (f"UPDATE issue SET title = 'w{new} {rng.choice('abc')}' WHERE id = {issue}", {(issue, "title")}),
+            (f"UPDATE issue SET score = {new}.1 WHERE id = {issue}", {(issue, "score")}),
+            *[(f"INSERT INTO issue VALUES (-{new}, {project}, 'n{new}', NULL); INSERT INTO label VALUES (-{new}, 'new')", whole(-new))] * 2,
+            *[(f"DELETE FROM issue WHERE id = {issue}", whole(issue))] * 2 * (len(free) > 4),
+        ])  # fmt: skip
+
+    maniac("follow", "app.db", "--once")
+    with follower():
+        for case in range(int(os.environ.get("MANIAC_CASES", 15))):
+            start, written, mistakes = catch_up(), set(), []
+            for _ in range(rng.randint(1, 2)):
+                sql, values = transaction({issue for issue, _ in written})
+                end, written, mistakes = commit(db, sql), written | values, [*mistakes, sql]
+            with writer():
+                later, is_independent = [], True
+                for _ in range(rng.randint(0, 3)):
+                    sql, values = transaction(())
+                    commit(db, sql)
+                    later, is_independent = [*later, sql], is_independent and not values & written
+                flag, arguments = rng.choice(["--apply", "--apply", "--sql"]), (f"{start}..{end}", *COUNTER, "--yes")
+                print(seed, case, flag, mistakes, later)
+                undo(flag, *arguments) if is_independent else revert(*arguments, flag, code=3)
+            history += later if is_independent else mistakes + later
+            assert state(db) == replay(*history)
+        assert_equal_to_file()
+
+
+def random_histories_with_a_journal():
+    random_histories("delete")
+
+
+def random_histories_without_a_follower():
+    """The command then reads the file itself, which must not release its SQLite's locks."""
+    random_histories(follower=contextlib.nullcontext)
+
+
+run_case(globals())

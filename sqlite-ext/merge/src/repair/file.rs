@@ -1,0 +1,132 @@
+//! Applies a repair to a followed file, as one transaction of an ordinary SQLite client.
+//!
+//! Only SQLite opens the file here. Closing another descriptor would release SQLite's locks.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use maniac_base::{BranchId, PageNo, PageSource};
+use maniac_connection::ConnectionError;
+use maniac_history::schema_of;
+use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::{Atomic, Branch, HostError, is_refusal};
+use maniac_store::Store;
+use rusqlite::Connection;
+
+use super::request::Repair;
+use crate::apply::guard::SettingsGuard;
+use crate::conflict::Policy;
+use crate::error::{MergeError, Result};
+use crate::merge::{RowMerge, Sides, planned};
+use crate::outcome::Merged;
+
+/// The offset in the database header of the number of reserved bytes in each page.
+const RESERVED_BYTES: usize = 20;
+
+fn refuse<T>(file: &Path, reason: &str) -> Result<T> {
+    Err(MergeError::UnsafeFile { file: file.to_owned(), reason: reason.to_owned() })
+}
+
+/// Returns the file that a store follows, if a stock SQLite may open it. Even a reader can harm the
+/// other files, by a checkpoint or by rolling back a live journal.
+///
+/// # Errors
+/// `UnsafeFile`, or `BadArgument` if the store follows no file.
+pub fn writable_file(store: &Arc<Store>) -> Result<PathBuf> {
+    let Some(file) = store.followed_file().path()? else {
+        return Err(MergeError::BadArgument(format!("{} follows no file", store.path().display())));
+    };
+    let head = store.newest_snapshot(BranchId::MAIN)?.1;
+    if head.page_count() > 0 && head.page(PageNo(1)).map_err(ConnectionError::from)?[RESERVED_BYTES] > 0 {
+        return refuse(&file, "its pages have reserved bytes, as for checksums that this SQLite would not update");
+    }
+    if schema_of(&head)?.tables.iter().any(|table| table.name.starts_with("__turso_internal")) {
+        return refuse(&file, "Turso keeps state of its own in it");
+    }
+    check_locking(store, &file).map(|()| file)
+}
+
+fn check_locking(store: &Store, file: &Path) -> Result<()> {
+    for (suffix, is_directory) in [(".lock", true), ("-tshm", false)] {
+        let mut beside = file.to_owned();
+        beside.as_mut_os_string().push(suffix);
+        if store.disk().stat(&beside).is_ok_and(|stat| stat.is_directory == is_directory) {
+            return refuse(file, &format!("its application locks it through {}", beside.display()));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the connection cannot compute the entries of an index. REINDEX is only compiled.
+fn check_indexes(db: &Connection, file: &Path) -> Result<()> {
+    let mut names = db.prepare("SELECT name FROM main.sqlite_schema WHERE type = 'index'")?;
+    for name in names.query_map([], |row| row.get(0))?.collect::<rusqlite::Result<Vec<String>>>()? {
+        match db.prepare(&format!("REINDEX main.{}", quote_identifier(&name))) {
+            Err(error) if is_refusal(&error) => {
+                return refuse(file, &format!("its index {name} needs an extension that is not loaded ({error})"));
+            }
+            statement => drop(statement?),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the numbers that change with another connection's commits, and with the schema.
+fn cookies(db: &Connection) -> rusqlite::Result<(i64, i64)> {
+    let read = |name| db.pragma_query_value(Some("main"), name, |row| row.get(0));
+    Ok((read("data_version")?, read("schema_version")?))
+}
+
+impl Repair {
+    /// Applies the repair to the followed file, which `db` has open as `main`. Also returns how
+    /// long it held the write lock. `catch_up` waits until `main` has the file's commits.
+    ///
+    /// # Errors
+    /// `UnsafeFile`, or an error of a merge. [`Merged::outcome`] reports conflicts.
+    pub fn apply_to_file(
+        &self,
+        db: &Connection,
+        main: &Branch,
+        catch_up: &dyn Fn() -> std::result::Result<(), HostError>,
+    ) -> Result<(Merged, Duration)> {
+        let (file, policy) = (writable_file(&main.store)?, self.options.policy);
+        let _foreign_keys = self.enforce_foreign_keys(db)?;
+        let guard = &SettingsGuard::new(db)?;
+        let current = || {
+            check_indexes(db, &file)?;
+            catch_up()?;
+            Sides::new(self.source(), main.head()?, &self.options, None)
+        };
+        let (mut is_optimistic, mut locked) = (policy == Policy::Abort, Duration::ZERO);
+        loop {
+            let (before, mut sides) = (cookies(db)?, current()?);
+            let plan = sides.plan(policy, &HashSet::new())?;
+            let applied = planned(&plan, policy);
+            if applied.rolled_back || !plan.source_changed {
+                return Ok((Merged { applied, ..sides.summary() }, locked));
+            }
+            check_locking(&main.store, &file)?;
+            let (atomic, start) = (Atomic::begin(db, main.vfs, true)?, Instant::now());
+            let now = cookies(db)?;
+            let is_usable = now == before || is_optimistic && now.1 == before.1 && plan.checks_every_write();
+            if !is_usable {
+                sides = current()?;
+            }
+            let mut merged = sides.summary();
+            let mut merge = RowMerge { db, guard, atomic, sides, prepared: is_usable.then_some(plan) };
+            merge.attempt(policy, &mut merged.applied)?;
+            if !merged.applied.rolled_back && !self.options.is_dry_run {
+                check_locking(&main.store, &file)?;
+                merge.atomic.commit()?;
+            }
+            locked += start.elapsed();
+            // The conflict of an outdated plan may be none, as when a keyless row's rowid is taken.
+            if !(merged.applied.rolled_back && is_usable && now != before) {
+                return Ok((merged, locked));
+            }
+            is_optimistic = false;
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The request for a repair, and the snapshots that it names.
+
+use maniac_base::{BranchId, PageSource, Version};
+use maniac_sqlite_host::Branch;
+use maniac_store::{Snapshot, VersionRef};
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+use serde_json::{Map, Value};
+
+use crate::apply::guard::Settings;
+use crate::conflict::Policy;
+use crate::error::{MergeError, Result};
+use crate::merge::{Source, merge_rows};
+use crate::options::Options;
+use crate::outcome::Merged;
+use crate::planner::Scope;
+
+/// A revert of versions, or a merge of a branch into a followed file.
+pub struct Repair {
+    /// The snapshots before and after the reverted versions.
+    reverted: Option<[Snapshot; 2]>,
+    /// Otherwise, the name of the merged branch.
+    merged: String,
+    pub(super) options: Options,
+    pub(super) checks_foreign_keys: bool,
+}
+
+fn invalid<T>(message: impl Into<String>) -> Result<T> {
+    Err(MergeError::BadArgument(message.into()))
+}
+
+impl Repair {
+    /// The end of the message about a repair's conflicts.
+    pub const ADVICE: &str = "name the counters, select a table or a key, or give a policy in on_conflict";
+
+    /// Parses the JSON object that docs/undo.md describes.
+    ///
+    /// # Errors
+    /// `BadArgument` if it is invalid, or reverts a resync without confirming that. `Host` if a
+    /// version is not retained.
+    pub fn parse(branch: &Branch, json: &str) -> Result<Repair> {
+        const USAGE: &str = r#"the request must be a JSON object such as {"revert": 42} or {"merge": "fix"}"#;
+        let Ok(fields) = serde_json::from_str::<Map<String, Value>>(json) else { return invalid(USAGE) };
+        let (mut scope, mut checks_foreign_keys) = (Scope::default(), true);
+        let (mut versions, mut merged, mut words) = (None, None, None);
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
+            match (name.as_str(), value) {
+                ("revert", _) => versions = Some(text(value)),
+                ("merge", _) => merged = Some(text(value)),
+                ("on_conflict", _) => words = Some(text(value)),
+                ("table", _) => scope.table = Some(text(value)),
+                ("key", _) => scope.key = Some(text(value)),
+                ("counters", Value::Array(names)) => scope.counters = names.iter().map(text).collect(),
+                ("foreign_keys", Value::Bool(checks)) => checks_foreign_keys = *checks,
+                _ => return invalid(format!("the request's field \"{name}\" is unknown, or has the wrong type")),
+            }
+        }
+        let mut options = Options::parse(words.as_deref(), false)?;
+        let is_of_file = branch.id == BranchId::MAIN && branch.store.followed_file().path()?.is_some();
+        if versions.is_some() == merged.is_some() {
+            return invalid(USAGE);
+        } else if merged.is_some() && !is_of_file {
+            return invalid("this branch follows no file: use maniac_merge");
+        } else if scope.key.is_some() && scope.table.is_none() {
+            return invalid("a key needs its table");
+        } else if options.renumbers {
+            return invalid("a repair cannot renumber rows, because the application may be using their ids");
+        } else if options.policy == Policy::Theirs && !scope.counters.is_empty() {
+            return invalid("the policy 'theirs' restores whole rows, so it cannot be combined with counters");
+        }
+        let reverted = versions.map(|versions| reverted(branch, &versions, &options)).transpose()?;
+        if is_of_file && reverted.as_ref().is_some_and(|[before, _]| before.page_count() == 0) {
+            return invalid("reverting the first copy of the file would drop its tables: choose a later version");
+        }
+        options.scope = Some(Scope { checks_each_version: is_of_file, is_revert: reverted.is_some(), ..scope });
+        Ok(Repair { reverted, merged: merged.unwrap_or_default(), options, checks_foreign_keys })
+    }
+
+    /// Applies the repair to the branch that `db` has open as `main`.
+    ///
+    /// # Errors
+    /// Fails as [`crate::merge()`] does.
+    pub fn apply_to_branch(&self, db: &Connection, branch: &Branch) -> Result<Merged> {
+        let _foreign_keys = self.enforce_foreign_keys(db)?;
+        merge_rows(db, branch, self.source(), &self.options)
+    }
+
+    pub(super) fn enforce_foreign_keys<'c>(&self, db: &'c Connection) -> Result<Settings<'c>> {
+        Ok(Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, self.checks_foreign_keys)])?)
+    }
+
+    pub(super) fn source(&self) -> Source<'_> {
+        self.reverted.as_ref().map_or(Source::Branch(&self.merged), |[before, after]| Source::Revert { before, after })
+    }
+}
+
+/// Takes back one transaction, and keeps the later ones.
+///
+/// # Errors
+/// `BadArgument` if the version is not one transaction of the branch, or an error of a merge.
+pub fn revert(db: &Connection, branch: &Branch, version: i64, options: &Options) -> Result<Merged> {
+    let [before, after] = &reverted(branch, &version.to_string(), options)?;
+    let options = Options { scope: Some(Scope { is_revert: true, ..Scope::default() }), ..options.clone() };
+    merge_rows(db, branch, Source::Revert { before, after }, &options)
+}
+
+/// Returns the snapshots before and after a version, or the ends of a range.
+fn reverted(branch: &Branch, versions: &str, options: &Options) -> Result<[Snapshot; 2]> {
+    let Branch { store, id, .. } = branch;
+    if let Some((from, to)) = versions.split_once("..") {
+        let at = |text| store.snapshot(*id, store.refs().resolve(*id, VersionRef::parse(text)?)?);
+        let (before, after) = (at(from)?, if to.is_empty() { branch.head()? } else { at(to)? });
+        if before.version() >= after.version() {
+            return invalid(format!("the range {versions} is empty: A..B is the versions after A, up to B"));
+        }
+        return confirmed([before, after], branch, options);
+    }
+    let at = Version(versions.parse().unwrap_or(0));
+    match (at.0 > 0).then(|| store.snapshot(*id, at)).transpose()?.filter(|after| after.version() == at) {
+        Some(after) => confirmed([store.snapshot(*id, Version(at.0 - 1))?, after], branch, options),
+        None => invalid(format!("version {versions} is not a transaction of this branch; maniac_log lists them")),
+    }
+}
+
+fn confirmed([before, after]: [Snapshot; 2], branch: &Branch, options: &Options) -> Result<[Snapshot; 2]> {
+    if !options.allows_several {
+        for entry in branch.store.entries(branch.id, before.version())?.up_to(after.version()) {
+            let entry = entry?;
+            if entry.is_resync {
+                return invalid(format!(
+                    "version {} is a resync, which may stand for several transactions. To undo them all, add \
+                     'several' to on_conflict",
+                    entry.version
+                ));
+            }
+        }
+    }
+    Ok([before, after])
+}

@@ -1,0 +1,72 @@
+//! Implements `maniac_repair` and `maniac_writable_file`.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use maniac_base::{BranchId, Kind};
+use maniac_follow::{FileFollower, FollowError};
+use maniac_merge::Repair;
+use maniac_sqlite_host::{Branch, Vfs};
+use rusqlite::functions::Context;
+use rusqlite::{Connection, Result};
+use serde_json::json;
+
+use super::caller::{check_writable, connection, is_store_attached, with_own_transaction, with_store};
+use super::merge::{report, set_conflicts, to_json};
+use crate::connection::{StoreVfs, with_session};
+use crate::errors::{VfsError, VfsResult, sql};
+
+/// The call fails if the follower does no work for this long.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest wait for the follower while the application is locked out.
+const LOCKED_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub fn writable_file(context: &Context<'_>) -> Result<String> {
+    with_store(context, |database| Ok(maniac_merge::writable_file(database.store())?.display().to_string()))
+}
+
+pub fn repair(context: &Context<'_>) -> Result<String> {
+    let request: String = context.get(0)?;
+    if is_store_attached(context)? {
+        return repair_file(&*connection(context)?, &request).map_err(sql);
+    }
+    check_writable(context, "maniac_repair")?;
+    with_own_transaction(context, "maniac_repair", |db, branch| {
+        report(db, Repair::parse(&branch, &request)?.apply_to_branch(db, &branch)?).map(to_json)
+    })
+}
+
+fn repair_file(db: &Connection, request: &str) -> VfsResult<String> {
+    let (store, id) = with_session(db, |session| Ok((session.database.store().clone(), session.database.branch())))?;
+    let file = maniac_merge::writable_file(&store)?;
+    let is_open = db.path().and_then(|path| store.disk().resolve(Path::new(path)).ok()).as_ref() == Some(&file);
+    if !is_open || id != BranchId::MAIN || !db.is_autocommit() {
+        return Err(VfsError::input(format!(
+            "maniac_repair needs a connection to {} that has the store's main branch attached, and no open transaction",
+            file.display()
+        )));
+    }
+    let follower = FileFollower::start(&store, &file, false)?;
+    let catch_up = || {
+        let start = Instant::now();
+        let is_late = || !db.is_autocommit() && start.elapsed() > LOCKED_TIMEOUT;
+        match follower.catch_up(TIMEOUT, &mut |_, _| !is_late() && !StoreVfs.is_interrupted(db)) {
+            Err(FollowError::Interrupted) if is_late() => Err(VfsError::new(
+                Kind::Busy,
+                format!("the follower of {} is behind, nothing changed: try again", file.display()),
+            )),
+            outcome => Ok(outcome?),
+        }
+    };
+    catch_up()?;
+    let main = Branch { vfs: &StoreVfs, store, id };
+    let (merged, locked) = Repair::parse(&main, request)?.apply_to_file(db, &main, &|| Ok(catch_up()?))?;
+    let (rows, conflicts) = (merged.applied.outcome(Repair::ADVICE), merged.applied.conflicts.len());
+    set_conflicts(db, merged.applied.conflicts)?;
+    Ok(to_json(vec![
+        ("file", json!(file.display().to_string())),
+        ("rows", json!(rows?)),
+        ("conflicts", json!(conflicts)),
+        ("locked_ms", json!(locked.as_micros() as f64 / 1000.0)),
+    ]))
+}

@@ -1,0 +1,47 @@
+//! `maniac_repair_diff` and `maniac_repair_sql`: what `maniac_repair` would do.
+
+use maniac_history::relations::{DIFF, Relation, Type};
+use maniac_merge::{Preview, Repair};
+use maniac_sqlite_host::Branch;
+
+use super::table_function::{Arguments, TableFunction};
+use crate::connection::StoreVfs;
+use crate::errors::VfsResult;
+use crate::session::Session;
+
+pub const REPAIR_DIFF: TableFunction = TableFunction {
+    arguments: &[("request", "TEXT")],
+    required: 1,
+    is_innocuous: false,
+    ..TableFunction::new(
+        Relation {
+            name: "maniac_repair_diff",
+            description: "Lists the changes that maniac_repair would make.",
+            ..DIFF
+        },
+        |session, arguments| Ok(preview(session, arguments, false)?.rows()?),
+    )
+};
+
+pub const REPAIR_SQL: TableFunction = TableFunction {
+    relation: Relation {
+        name: "maniac_repair_sql",
+        description: "Returns the lines of a script that makes the changes of maniac_repair in any SQLite client.",
+        columns: &[("sql", Type::Text)],
+    },
+    rows: |session, arguments| Ok(preview(session, arguments, true)?.script()?),
+    ..REPAIR_DIFF
+};
+
+fn preview(
+    Session { database, conflicts, .. }: &mut Session,
+    arguments: &Arguments,
+    is_script: bool,
+) -> VfsResult<Preview> {
+    let branch = Branch { vfs: &StoreVfs, store: database.store().clone(), id: database.branch() };
+    let repair = Repair::parse(&branch, &arguments.text("request")?.unwrap_or_default())?;
+    let (preview, applied) = Preview::new(repair, &branch.head()?, is_script)?;
+    let outcome = applied.outcome(Repair::ADVICE);
+    *conflicts = applied.conflicts;
+    Ok(outcome.map(|_| preview)?)
+}
