@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use maniac_changeset::{Change, Item, Reader, TableHeader, Target};
+use maniac_changeset::{Change, Item, Op, Reader, TableHeader, Target};
 use maniac_store::{SpillFile, Store, StoreError};
 
 use crate::error::Result;
@@ -34,6 +34,7 @@ pub struct Section {
     name: String,
     key: Vec<u8>,
     pub rows: usize,
+    pub updates: usize,
     /// True if a change has an old row.
     pub has_old: bool,
     /// True if a change has a new row.
@@ -82,6 +83,7 @@ impl Spool {
         self.begin(header);
         let section = self.sections.last_mut().expect("a section has begun");
         section.rows += 1;
+        section.updates += usize::from(change.op == Op::Update);
         section.has_old |= change.old.is_some();
         section.has_new |= change.new.is_some();
         self.tail.extend([change.op as u8, u8::from(change.indirect)]);
@@ -102,7 +104,7 @@ impl Spool {
         let is_new = self.sections.last().is_none_or(|section| section.header() != *header);
         if is_new {
             let (name, key) = (header.name.to_owned(), header.key.to_vec());
-            self.sections.push(Section { name, key, rows: 0, has_old: false, has_new: false });
+            self.sections.push(Section { name, key, rows: 0, updates: 0, has_old: false, has_new: false });
         }
         if is_new || self.tail.is_empty() {
             header.write(&mut self.tail);

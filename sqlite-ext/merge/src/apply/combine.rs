@@ -37,6 +37,12 @@ fn row_of(header: &TableHeader<'_>, change: &Change<'_>) -> Vec<u8> {
 
 /// Returns the rows that have several changes, with the numbers of those.
 fn repeated_rows(sources: &[&Spool]) -> Result<HashMap<Vec<u8>, usize>> {
+    // One changeset updates a row at most once.
+    if let [source] = sources
+        && source.sections().iter().all(|section| section.updates == section.rows)
+    {
+        return Ok(HashMap::new());
+    }
     let mut seen = KeyFilter::with_capacity(sources.iter().map(|source| source.rows()).sum());
     let mut counts = HashMap::new();
     for source in sources {

@@ -180,7 +180,9 @@ fn update(header: &TableHeader<'_>, old: &[Field<'_>], new: &[Field<'_>]) -> (Ve
 
 /// Writes a side's change in the merged layout.
 pub fn take(shape: &Shape, side: &[Option<usize>], change: &Change<'_>, out: &mut ChangeWriter) {
+    let is_same_layout = (0..change.keyed().fields().count()).map(Some).eq(side.iter().copied());
     match (change.old, change.new) {
+        _ if is_same_layout => out.0.push(&shape.header(), change),
         (Some(old), Some(new)) => out.update(shape, &shape.fields(side, old), &shape.fields(side, new)),
         (None, Some(new)) => out.whole(shape, Op::Insert, &shape.whole(side, new)),
         (Some(old), None) => out.whole(shape, Op::Delete, &shape.whole(side, old)),
