@@ -35,6 +35,7 @@ mod command_line;
 mod copies;
 mod copy_progress;
 mod deployments;
+mod erasing;
 mod events;
 mod failed_commits;
 mod file_controls;

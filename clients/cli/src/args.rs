@@ -126,6 +126,9 @@ pub enum Command {
     /// Delete the files or objects that the retention no longer needs
     #[command(after_help = examples(&["gc shop.maniac --dry-run", "gc shop.maniac --remote"]))]
     Gc(Gc),
+    /// Remove old versions for good from a store, its bucket and its caches
+    #[command(after_help = examples(&["erase app.db", "erase app.db --before 42 --yes"]))]
+    Erase(Erase),
     /// Run the nodes of a cluster, and change its membership
     #[command(subcommand)]
     #[command(after_help = examples(&["cluster create one.maniac --id 1 --listen 127.0.0.1:5001", "cluster start two.maniac --id 2 --listen 127.0.0.1:5002 --join 127.0.0.1:5001", "cluster add one.maniac 2 127.0.0.1:5002"]))]
@@ -586,6 +589,17 @@ pub struct Gc {
     /// Delete objects from the store's bucket, instead of local files
     #[arg(long)]
     pub remote: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Erase {
+    pub store: PathBuf,
+    /// The oldest version, time or tag to keep [default: the newest version]
+    #[arg(long, value_name = "VERSION")]
+    pub before: Option<String>,
+    /// Erase, instead of only showing what would remain
+    #[arg(long)]
+    pub yes: bool,
 }
 
 #[derive(Subcommand)]

@@ -8,6 +8,7 @@ mod config;
 mod context;
 mod diff;
 mod diff_view;
+mod erase;
 mod extensions;
 mod failure;
 mod file_pattern;
@@ -113,6 +114,7 @@ fn run(context: &Context, command: Command) -> Result<ExitCode> {
         Command::Fsck(args) => maintenance::fsck(context, &args),
         Command::Verify(args) => verify::run(context, &args),
         Command::Gc(args) => maintenance::gc(context, &args),
+        Command::Erase(args) => erase::run(context, &args),
         Command::Cluster(command) => cluster::run(context, command),
         Command::Completions { shell } => {
             let mut script = Vec::new();

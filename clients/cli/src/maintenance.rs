@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::args::{Gc, Store};
 use crate::bucket_note;
-use crate::context::{Context, Session, utf8};
+use crate::context::{Context, Session, is_url, utf8};
 use crate::failure::{Failure, FailureKind, Result};
 use crate::monitoring::SessionTables;
 use crate::output::text;
@@ -41,6 +41,12 @@ pub fn status(context: &Context, args: &Store) -> Result {
         format!("{:.1} MB", bytes / 1e6)
     };
     let (oldest, since) = (field("store", "oldest_version"), field("store", "oldest_time"));
+    let has_bucket = is_url(utf8(&args.store)?) || !status["remote"].is_null();
+    let older = if has_bucket && status["store"]["oldest_version"] != 0 {
+        " locally, and older retained versions are read from the bucket"
+    } else {
+        ""
+    };
     let mut lines = vec![
         format!("Store:      {}", field("store", "path")),
         format!("Version:    {} on main", field("store", "version")),
@@ -49,7 +55,10 @@ pub fn status(context: &Context, args: &Store) -> Result {
             megabytes(&["history_bytes", "pack_bytes"]),
             megabytes(&["history_bytes"])
         ),
-        format!("History:    from version {oldest} at {since}; the retention is {}", field("store", "retention")),
+        format!(
+            "History:    from version {oldest} at {since}{older}; the retention is {}",
+            field("store", "retention")
+        ),
         format!("Encrypted:  {}", if is_encrypted { "yes" } else { "no" }),
     ];
     if !status["follower"].is_null() {

@@ -25,7 +25,7 @@ pub struct Staging {
     _lock: File,
 }
 
-fn directory_for(target: &Path) -> PathBuf {
+pub fn directory_for(target: &Path) -> PathBuf {
     target.with_file_name(format!(".{}.restoring", target.file_name().unwrap_or_default().display()))
 }
 

@@ -125,7 +125,7 @@ fn tracker_at(base: &Snapshot, cached: Option<CachedTracker>) -> Result<Box<Trac
         if version == base.version() {
             return Ok(tracker);
         }
-        if let Ok(from) = base.store().snapshot(base.branch(), version)
+        if let Ok(from) = base.store().local_snapshot(base.branch(), version)
             && let Ok(pages) = from.differing_pages(base)
             && pages.len() <= MAX_ADVANCE_PAGES
             && let Ok((captured, _)) = tracker.capture_compact(&from, base, &pages)

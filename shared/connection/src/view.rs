@@ -117,7 +117,7 @@ impl View {
     /// Returns and caches the snapshot of a version that this connection has just committed.
     pub fn committed(&mut self, version: Version, lock: &WriteLock) -> Result<Snapshot, ConnectionError> {
         (self.recent, self.last_commit) = (None, Some(version));
-        let snapshot = match (self.store.snapshot(self.branch, version), lock.take_handover_snapshot()) {
+        let snapshot = match (self.store.local_snapshot(self.branch, version), lock.take_handover_snapshot()) {
             // This happens if other writers have advanced the branch and the store retains no
             // history.
             (Err(_), Some(snapshot)) => return Ok(snapshot),

@@ -190,7 +190,7 @@ impl Entries {
     }
 
     fn check_previous(&mut self, before: Version, check: Derive<'_, ()>) -> Result<(), HistoryError> {
-        let last = self.store.entries(self.branch, before)?.up_to(self.after).next().transpose()?;
+        let last = self.store.entries(self.branch, before)?.local().up_to(self.after).next().transpose()?;
         last.map_or(Ok(()), |last| self.derive_changes(last, check).map(drop))
     }
 

@@ -11,8 +11,10 @@
 
 #![warn(missing_docs)]
 
+mod archive;
 mod cache;
 mod client;
+mod erase;
 mod error;
 mod files;
 mod format;
@@ -22,12 +24,14 @@ mod restore;
 mod simulation_tests;
 mod upload;
 
+pub use archive::use_archive;
 pub use cache::{Progress, fetch_rest, open_options, set_interrupt_check};
 pub use client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 pub use client::folder::Folder;
 pub use client::location::{asks_for_integrity_check, folder_url};
 pub use client::probe::{has_backup, probe};
 pub use client::runtime::new_runtime;
+pub use erase::erase;
 pub use error::RemoteError;
 pub use restore::replica::{is_url, replica, replica_failure};
 pub use restore::staging::restore;

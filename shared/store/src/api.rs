@@ -9,8 +9,10 @@ use maniac_base::{BranchId, PageSource, Version};
 use maniac_log::{Durability, EntryCopy, TruncationCount};
 use smallvec::SmallVec;
 
+use crate::archive::{ArchiveReader, Reach};
 use crate::backup::Backup;
 use crate::checkpoint::checkpointer::Checkpointer;
+use crate::checkpoint::eraser::Eraser;
 use crate::checkpoint::gc::GarbageCollector;
 use crate::checkpoint::pruner::Pruner;
 use crate::checkpoint::rebase::Rebaser;
@@ -43,9 +45,29 @@ impl Store {
     ///
     /// # Errors
     /// `NoSuchBranch` or `BranchDropped` for an unknown branch, `Future` if `at` is after the head,
-    /// and `HistoryPruned` or `BeforeHistory` if the version is no longer stored.
+    /// and `HistoryPruned` or `BeforeHistory` if the version is no longer stored. `Archive` if the
+    /// bucket is needed and cannot be read.
     pub fn snapshot(self: &Arc<Self>, branch: BranchId, at: Version) -> Result<Snapshot, StoreError> {
+        Snapshot::within(self, branch, at, Reach::Archive)
+    }
+
+    /// Like [`Store::snapshot`], but never looks for the version in a bucket.
+    ///
+    /// # Errors
+    /// As for [`Store::snapshot`].
+    pub fn local_snapshot(self: &Arc<Self>, branch: BranchId, at: Version) -> Result<Snapshot, StoreError> {
         Snapshot::at_version(self, branch, at)
+    }
+
+    /// Sets the source of the retained versions that precede the local history. The first call
+    /// counts.
+    pub fn set_archive(&self, reader: ArchiveReader) {
+        self.epochs().archive.set_reader(reader);
+    }
+
+    /// Returns the handle for erasing the history before the version `first`.
+    pub fn eraser(self: &Arc<Self>, first: Version) -> Eraser<'_> {
+        Eraser::new(self, first)
     }
 
     /// Returns the head of the store and a snapshot of the branch at that version. Unlike

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use maniac_base::{BranchId, PageNo, Version};
 use maniac_log::{Defect, EntryKind, Header, TARGET_BYTES, TransactionNote};
 
+use crate::archive::Reach;
 use crate::epoch::Epoch;
 use crate::error::StoreError;
 use crate::index::Lineage;
 use crate::store::Store;
+use crate::version_ref::VersionRef;
 
 /// A transaction, or another entry that affects a branch.
 #[derive(Clone, Debug)]
@@ -75,6 +77,7 @@ pub struct Entries {
     segment: Option<u32>,
     /// True if entries other than transactions are skipped.
     transactions: bool,
+    reach: Reach,
 }
 
 impl Iterator for Entries {
@@ -100,12 +103,18 @@ impl Entries {
             head,
             segment: None,
             transactions: false,
+            reach: Reach::Archive,
         })
     }
 
     /// Ends the iteration at `version`, inclusive.
     pub fn up_to(self, version: Version) -> Entries {
         Entries { head: self.head.min(version), ..self }
+    }
+
+    /// Fails with `HistoryPruned` instead of reading the store's bucket.
+    pub fn local(self) -> Entries {
+        Entries { reach: Reach::Local, ..self }
     }
 
     /// Yields only transactions. The log before the newest checkpoint is not read if the branch has
@@ -120,7 +129,7 @@ impl Entries {
     /// As for [`Store::entries`].
     pub fn restart_after(&self, after: Version) -> Result<Entries, StoreError> {
         let (branch, _) = self.lineage[0];
-        Ok(Entries { transactions: self.transactions, ..Entries::new(&self.store, branch, after)? })
+        Ok(Entries { transactions: self.transactions, reach: self.reach, ..Entries::new(&self.store, branch, after)? })
     }
 
     /// Yields only the headers, at a cost that is independent of the size of the entries.
@@ -197,7 +206,10 @@ impl Entries {
             Err(error @ StoreError::HistoryPruned { .. }) => {
                 match self.store.epochs().equivalent_checkpoint(&self.lineage, before) {
                     Ok(Some(oldest)) => Ok(Some(oldest.next())),
-                    _ => Err(error),
+                    _ => {
+                        self.epoch = self.store.epochs().archived(self.reach, VersionRef::Version(before), error)?;
+                        Ok(None)
+                    }
                 }
             }
             Err(error) => Err(error),

@@ -11,6 +11,7 @@ use maniac_log::{Log, LogError};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use rustc_hash::FxBuildHasher;
 
+use crate::archive::{Archive, Reach};
 use crate::epoch::{Epoch, newest_checkpoint, retry_during_pruning};
 use crate::error::StoreError;
 use crate::index::{BranchState, Index};
@@ -18,7 +19,7 @@ use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::retention::Retention;
 use crate::time_search::TimeSearch;
-use crate::version_ref::time_text;
+use crate::version_ref::{VersionRef, time_text};
 
 const CACHED_EPOCHS: NonZeroUsize = NonZeroUsize::new(8).expect("not zero");
 
@@ -33,6 +34,7 @@ pub(crate) struct EpochSet {
     current: RwLock<Arc<Epoch>>,
     /// Recently used earlier epochs, by the version after which they start.
     past: Mutex<LruCache<Version, Arc<Epoch>, FxBuildHasher>>,
+    pub archive: Archive,
     /// The number of entries between two checks for another process's checkpoint.
     poll_interval: u64,
     /// The version at the last such check.
@@ -46,6 +48,7 @@ impl EpochSet {
             current: RwLock::new(Arc::new(Epoch::newest(&log)?)),
             past: Mutex::new(LruCache::with_hasher(CACHED_EPOCHS, FxBuildHasher)),
             log,
+            archive: Archive::default(),
             poll_interval,
             last_polled: AtomicU64::new(0),
         })
@@ -152,9 +155,61 @@ impl EpochSet {
         if epoch.index.read().start() > start {
             // Catch up with the old epoch, so that no reader goes back in time.
             epoch.read_to(last)?;
-            *now = Arc::new(epoch);
+            let old = std::mem::replace(&mut *now, Arc::new(epoch));
+            let is_repacked = old
+                .packs
+                .iter()
+                .flat_map(|packs| packs.numbers())
+                .all(|number| now.packs.as_ref().is_none_or(|packs| packs.numbers().all(|new| new != number)));
+            drop(now);
+            // An erasure replaces all packs, and its versions must not stay readable from a cache.
+            if is_repacked {
+                self.clear_past();
+            }
         }
         Ok(())
+    }
+
+    /// Answers the `error` of a local read with an epoch from the bucket, if `reach` allows that.
+    pub fn archived(&self, reach: Reach, wanted: VersionRef, error: StoreError) -> Result<Arc<Epoch>, StoreError> {
+        if reach == Reach::Local {
+            return Err(error);
+        }
+        let retention = self.current().index.read().retention();
+        self.archive.epoch(&self.log, retention, &wanted, error)
+    }
+
+    /// Like `containing`, but may read the bucket.
+    pub fn reaching(&self, epoch: &Arc<Epoch>, version: Version, reach: Reach) -> Result<Arc<Epoch>, StoreError> {
+        self.containing(epoch, version).or_else(|error| self.archived(reach, VersionRef::Version(version), error))
+    }
+
+    /// Returns an epoch before `later` that has a branch as of `at`, and the version to read in it.
+    /// The oldest checkpoint can replace a pruned version if the branch had no commit in between.
+    pub fn with_branch(
+        &self,
+        later: &Arc<Epoch>,
+        (branch, at): (BranchId, Version),
+        reach: Reach,
+    ) -> Result<(Arc<Epoch>, Version), StoreError> {
+        let (local, error) = match self.containing(later, at) {
+            Err(error @ StoreError::HistoryPruned { oldest, .. }) => (oldest, error),
+            epoch => return Ok((epoch?, at)),
+        };
+        // An archived epoch ends before the local checkpoints.
+        let is_local = later.index.read().start() >= local || reach == Reach::Local;
+        let later = &if is_local { later.clone() } else { self.current() };
+        if let Some(oldest) = self.equivalent_checkpoint(&[(branch, Version(u64::MAX))], at)? {
+            return Ok((self.containing(later, oldest)?, oldest));
+        }
+        match self.archived(reach, VersionRef::Version(at), error) {
+            Err(error @ StoreError::HistoryPruned { oldest, .. }) if oldest < local => {
+                let epoch = self.reaching(later, oldest, reach)?;
+                let head = epoch.index.read().branch(branch).and_then(BranchState::checkpoint_head);
+                if head.is_some_and(|head| head <= at) { Ok((epoch, oldest)) } else { Err(error) }
+            }
+            epoch => Ok((epoch?, at)),
+        }
     }
 
     /// Stops using checkpoints that were removed as corrupt, and returns to the newest remaining
@@ -260,18 +315,25 @@ impl EpochSet {
     }
 
     /// Searches `epoch` and the earlier ones for the last commit at or before a time.
-    pub fn search_time(&self, epoch: &Arc<Epoch>, time_ms: i64) -> Result<TimeSearch, StoreError> {
-        let first = self.at_time(epoch, time_ms)?;
+    pub fn search_time(&self, epoch: &Arc<Epoch>, time_ms: i64, reach: Reach) -> Result<TimeSearch, StoreError> {
+        let first =
+            self.at_time(epoch, time_ms).or_else(|error| self.archived(reach, VersionRef::Time(time_ms), error))?;
         let start = first.index.read().start();
-        let search = self.search_from(first, epoch, time_ms);
+        let search = self.search_from(first, epoch, time_ms, reach);
         // The commit at the checkpoint may have stepped back, which only its predecessor shows.
         let earlier = start.0.checked_sub(1).filter(|_| search.as_ref().is_ok_and(|search| search.found() == start));
         earlier
             .and_then(|version| self.containing(epoch, Version(version)).ok())
-            .map_or(search, |earlier| self.search_from(earlier, epoch, time_ms))
+            .map_or(search, |earlier| self.search_from(earlier, epoch, time_ms, reach))
     }
 
-    fn search_from(&self, mut current: Arc<Epoch>, epoch: &Arc<Epoch>, time_ms: i64) -> Result<TimeSearch, StoreError> {
+    fn search_from(
+        &self,
+        mut current: Arc<Epoch>,
+        epoch: &Arc<Epoch>,
+        time_ms: i64,
+        reach: Reach,
+    ) -> Result<TimeSearch, StoreError> {
         let start = {
             let index = current.index.read();
             (index.start(), index.checkpoint_ms().unwrap_or(time_ms))
@@ -288,7 +350,7 @@ impl EpochSet {
             if search.is_complete() || Arc::ptr_eq(&current, epoch) {
                 return Ok(search);
             }
-            current = self.containing(epoch, last)?;
+            current = self.reaching(epoch, last, reach)?;
         }
     }
 
@@ -366,6 +428,7 @@ impl EpochSet {
 
     /// Empties the cache of earlier epochs.
     pub fn clear_past(&self) {
+        self.archive.clear();
         self.past.lock().clear();
     }
 

@@ -91,6 +91,15 @@ pub enum StoreError {
          days') keeps more from now on, and maniac_tag(name) keeps a version permanently"
     )]
     HistoryPruned { path: PathBuf, asked: String, oldest: Version, since: String },
+    /// The bucket that may have an older version cannot be read.
+    #[error(
+        "the local history starts at version {oldest}, and the bucket with the older one cannot be read (later \
+         versions do not need it): {reason}"
+    )]
+    Archive { oldest: Version, kind: Kind, reason: String },
+    /// The history cannot be erased up to this version.
+    #[error("cannot erase the history of {path} before version {version}: {reason}")]
+    CannotErase { path: PathBuf, version: Version, reason: String },
     /// Another connection writes to this branch; try again when it is done.
     #[error("another connection is writing to branch \"{branch}\"")]
     Busy { branch: String },
@@ -173,6 +182,7 @@ impl StoreError {
     pub fn kind(&self) -> Kind {
         match self {
             StoreError::Log(error) => error.kind(),
+            StoreError::Archive { kind, .. } => *kind,
             StoreError::NotFound { .. }
             | StoreError::PlainFile { .. }
             | StoreError::NoSuchBranch { .. }
@@ -190,6 +200,7 @@ impl StoreError {
             | StoreError::BadRetention { .. }
             | StoreError::BadCompression { .. }
             | StoreError::CannotDrop { .. }
+            | StoreError::CannotErase { .. }
             | StoreError::BadVersionRef { .. }
             | StoreError::BadKey { .. }
             | StoreError::PageSize { .. }

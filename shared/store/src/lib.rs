@@ -22,6 +22,7 @@
 #![warn(missing_docs)]
 
 mod api;
+mod archive;
 mod backup;
 mod checkpoint;
 mod clock_file;
@@ -63,8 +64,10 @@ mod time_search;
 mod version_ref;
 mod wait;
 
+pub use archive::{ArchiveReader, ArchiveRequest, Archived};
 pub use backup::Backup;
 pub use checkpoint::checkpointer::{Checkpoint, Checkpointer};
+pub use checkpoint::eraser::{Eraser, ErasurePlan, Holder};
 pub use checkpoint::gc::{Garbage, GarbageCollector};
 pub use checkpoint::pruner::Pruner;
 pub use checkpoint::rebase::Rebaser;

@@ -2,10 +2,13 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::time::Duration;
 
 use maniac_base::{BranchId, PageSource, Version};
 use maniac_log::{BranchNote, EntryKind, Log, TagNote};
 
+use crate::archive::Reach;
+use crate::checkpoint::checkpointer::Checkpointer;
 use crate::checkpoint::references::references_before;
 use crate::checkpoint::usage::DiskUsage;
 use crate::commit::appender::Appender;
@@ -14,9 +17,11 @@ use crate::commit::write_lock::WriteLock;
 use crate::epoch_set::EpochSet;
 use crate::error::{StoreError, before_history};
 use crate::index::{BranchState, Index};
+use crate::lock::CheckpointLock;
 use crate::manifests::catalog;
 use crate::replication::source::{LogPosition, ReplicationSource};
 use crate::retention::{Retention, Tag};
+use crate::settings::Settings;
 use crate::snapshot::Snapshot;
 use crate::store::Store;
 use crate::version_ref::{VersionRef, check_name, time_text};
@@ -122,10 +127,10 @@ impl<'a> Refs<'a> {
     /// `Future`, `BeforeHistory` or `HistoryPruned` outside the stored history, `NoSuchTag` or
     /// `TagOfAnother` for a tag, and `WrongClock` if a time is ambiguous.
     pub fn resolve(&self, branch: BranchId, version_ref: VersionRef) -> Result<Version, StoreError> {
-        self.epochs.retry_if_pruned(|| self.resolve_once(branch, &version_ref))
+        self.epochs.retry_if_pruned(|| self.resolve_once(branch, &version_ref, Reach::Archive))
     }
 
-    fn resolve_once(&self, branch: BranchId, version_ref: &VersionRef) -> Result<Version, StoreError> {
+    fn resolve_once(&self, branch: BranchId, version_ref: &VersionRef, reach: Reach) -> Result<Version, StoreError> {
         let head = self.epochs.refresh()?;
         let epoch = self.epochs.current();
         let state = self.branch_by_id(branch)?;
@@ -150,16 +155,16 @@ impl<'a> Refs<'a> {
                 tag.version
             }
             VersionRef::Time(ms) if ms > self.log.disk().now_ms() => return Err(future(time_text(ms))),
-            VersionRef::Time(ms) => self.epochs.search_time(&epoch, ms)?.finish(self.store.now_ms())?,
+            VersionRef::Time(ms) => self.epochs.search_time(&epoch, ms, reach)?.finish(self.store.now_ms())?,
         };
         let visible = lacks_base.then(|| epoch.index.read().version_at(branch, last));
         let visible = visible.map_or_else(
-            || Ok(Snapshot::from_epoch(self.store, &epoch, branch, last)?.version()),
+            || Ok(Snapshot::from_lineage(self.store, &epoch, branch, &[(branch, last)], reach)?.version()),
             Ok::<_, StoreError>,
         )?;
         match *version_ref {
             VersionRef::Time(ms) if visible <= start && state.head > visible => {
-                let oldest = self.epochs.containing(&epoch, start)?;
+                let oldest = self.epochs.reaching(&epoch, start, reach)?;
                 let first = oldest.index.read().entry(start.next()).map(|entry| time_text(entry.time_ms));
                 Err(before_history(&state.name, time_text(ms), first.unwrap_or_default()))
             }
@@ -175,6 +180,7 @@ impl<'a> Refs<'a> {
         check_branch_name(name)?;
         let parent = self.branch(from)?.id;
         let fork = at.map(|version_ref| self.resolve(parent, version_ref)).transpose()?;
+        let _pinned = fork.map(|fork| self.pin_archived(parent, fork)).transpose()?;
         // No entry in the tail can affect a new branch, so pass an id that matches none.
         self.append_reference(BranchId(u32::MAX), &|index| {
             if index.is_taken(name, index.next_branch()) {
@@ -256,10 +262,9 @@ impl<'a> Refs<'a> {
             return Err(refuse("it would be parsed as a version or a time"));
         }
         let head = self.branch_by_id(branch)?.head;
-        let version = match at {
-            Some(version_ref) => self.resolve(branch, version_ref)?,
-            None => head,
-        };
+        let at = at.map(|version_ref| self.resolve(branch, version_ref)).transpose()?;
+        let _pinned = at.map(|at| self.pin_archived(branch, at)).transpose()?;
+        let version = at.unwrap_or(head);
         self.append_reference(branch, &|index| {
             if index.tag(name).is_some() {
                 return Err(StoreError::TagExists { name: name.to_owned() });
@@ -310,7 +315,7 @@ impl<'a> Refs<'a> {
             Retention::Versions(versions) => return Ok(at.0 >= self.store.head().0.saturating_sub(versions)),
             Retention::Time(ms) => self.log.disk().now_ms().saturating_sub_unsigned(ms),
         };
-        match self.resolve(branch, VersionRef::Time(since_ms)) {
+        match self.epochs.retry_if_pruned(|| self.resolve_once(branch, &VersionRef::Time(since_ms), Reach::Local)) {
             Err(StoreError::BeforeHistory { .. } | StoreError::HistoryPruned { .. }) => Ok(true),
             oldest => Ok(oldest? <= at),
         }
@@ -352,6 +357,21 @@ impl<'a> Refs<'a> {
         }
         let from = ReplicationSource::new(self.store).local_position(Some(from))?;
         references_before(self.store, checkpoint, (from.segment, from.offset), (from.version, to))
+    }
+
+    /// Copies a version that only the bucket has into a checkpoint, which stays the newest one
+    /// while the returned lock is held. The other nodes of a cluster would lack it.
+    fn pin_archived(&self, branch: BranchId, at: Version) -> Result<Option<CheckpointLock>, StoreError> {
+        let is_pruned =
+            || matches!(Snapshot::at_version(self.store, branch, at), Err(StoreError::HistoryPruned { .. }));
+        if self.log.is_replica() || !self.store.is_writable() || !is_pruned() {
+            return Ok(None);
+        }
+        let snapshot = Snapshot::within(self.store, branch, at, Reach::Archive)?;
+        let lock = CheckpointLock::take(self.log, Duration::MAX)?;
+        Settings::new(self.store).append_noop()?;
+        Checkpointer::new(self.store).run_pinning(&snapshot)?;
+        Ok(lock)
     }
 
     /// Appends an entry that references a version, unless that version has been pruned. Later

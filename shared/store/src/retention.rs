@@ -39,6 +39,15 @@ impl Retention {
         }
     }
 
+    /// Returns true if nothing before a version and its time is retained, given the head and the
+    /// clock.
+    pub(crate) fn starts_after(self, (version, time_ms): (Version, i64), (head, now_ms): (Version, i64)) -> bool {
+        match self {
+            Retention::Versions(versions) => version.0 <= head.0.saturating_sub(versions),
+            Retention::Time(ms) => time_ms <= now_ms.saturating_sub_unsigned(ms),
+        }
+    }
+
     /// Parses a number of versions, or a duration such as `30 days`.
     ///
     /// # Errors

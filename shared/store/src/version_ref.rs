@@ -1,6 +1,8 @@
 //! Parses and formats references to points in history.
 
 use maniac_base::Version;
+use maniac_disk::Disk;
+use maniac_disk::os::Os;
 
 use crate::error::StoreError;
 
@@ -16,7 +18,8 @@ pub enum VersionRef {
 }
 
 impl VersionRef {
-    /// Parses a decimal version, an ISO-8601 date or time (UTC by default), or a tag name.
+    /// Parses a decimal version, an ISO-8601 date or time (UTC by default), an age such as
+    /// `2 hours ago`, or a tag name.
     ///
     /// # Errors
     /// `BadVersionRef` if the text is none of these.
@@ -24,6 +27,10 @@ impl VersionRef {
         let text = text.trim();
         if let Ok(version) = text.parse() {
             return Ok(VersionRef::Version(Version(version)));
+        }
+        if let Some(age) = text.strip_suffix(" ago").and_then(maniac_base::duration::parse) {
+            let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+            return Ok(VersionRef::Time(Os.now_ms().saturating_sub_unsigned(age_ms)));
         }
         let zoned = text.parse::<jiff::Timestamp>().map(|t| t.as_millisecond());
         let civil = || {

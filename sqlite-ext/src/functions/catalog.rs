@@ -4,7 +4,9 @@ use maniac_cluster::ChangeKind;
 use rusqlite::types::Value;
 
 use super::function::{Access, Function};
-use super::{caller, cluster, drill, follow, history, key, merge, migration, remote, repair, route, storage, sync};
+use super::{
+    caller, cluster, drill, erase, follow, history, key, merge, migration, remote, repair, route, storage, sync,
+};
 use crate::vfs;
 
 pub static FUNCTIONS: &[Function] = &[
@@ -364,6 +366,13 @@ pub static FUNCTIONS: &[Function] = &[
         parameters: &[],
         access: Access::Write,
         call: |context| remote::fetch(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_erase",
+        description: "Erases the history before a version, also in the bucket, and lists what remains as JSON.",
+        parameters: &["before", "[dry_run]"],
+        access: Access::Write,
+        call: |context| erase::erase(context).map(Value::from),
     },
     Function {
         name: "maniac_gc_remote",

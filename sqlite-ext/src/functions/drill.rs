@@ -107,6 +107,24 @@ fn check_interrupt(should_continue: bool) -> VfsResult<()> {
     if should_continue { Ok(()) } else { Err(VfsError::new(Kind::Interrupted, "the verification was interrupted")) }
 }
 
+fn copy_in(parent: &Path, store: &Store) -> PathBuf {
+    parent.join(format!("verify-{:032x}", store.id().0))
+}
+
+/// Removes the copy that a killed drill has left in the store. Returns false if a drill is using
+/// it.
+pub fn remove_abandoned_copy(store: &Store) -> VfsResult<bool> {
+    let (disk, path, copy) = (store.disk(), store.path().join("VERIFY"), copy_in(store.path(), store));
+    if disk.stat(&copy).is_ok() {
+        let lock = disk.locks(&path).map_err(StoreError::io(&path, "open"))?;
+        if !lock.try_lock(0).map_err(StoreError::io(&path, "lock"))? {
+            return Ok(false);
+        }
+        disk.remove_directory(&copy).map_err(StoreError::io(&copy, "remove"))?;
+    }
+    Ok(true)
+}
+
 /// The directory of the restored copy. If the process is killed, the next drill removes it.
 struct Scratch<'s> {
     store: &'s Store,
@@ -123,7 +141,7 @@ impl<'s> Scratch<'s> {
             check_interrupt(report(0, 0))?;
             disk.sleep(LOCK_INTERVAL);
         }
-        let copy = parent.join(format!("verify-{:032x}", store.id().0));
+        let copy = copy_in(parent, store);
         if disk.stat(&copy).is_ok() {
             disk.remove_directory(&copy).map_err(StoreError::io(&copy, "remove"))?;
         }

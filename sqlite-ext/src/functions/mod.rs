@@ -6,6 +6,7 @@ mod caller;
 mod catalog;
 mod cluster;
 mod drill;
+mod erase;
 mod follow;
 mod function;
 mod history;

@@ -84,6 +84,7 @@ impl Database {
         };
         maniac_cluster::check_supported(&store)?;
         maniac_cluster::attach(&store);
+        maniac_remote::use_archive(&store);
         if let Err(error) = maniac_remote::resume(&store) {
             tracing::error!(%error, "cannot start the uploader");
             warn(&format!("cannot upload {}: {error}", store.path().display()));

@@ -28,6 +28,35 @@ pub fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
     kept.map(|name| open(context, store.path(), name)).collect()
 }
 
+/// Deletes this user's idle mirrors of `maniac query`, unless `dry_run` is set. Returns the other
+/// mirrors beside the store.
+pub fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
+    let list = |path: &Path| {
+        path.read_dir()
+            .and_then(|all| all.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>())
+            .map_err(at_path(path))
+    };
+    let (own, prefix) =
+        (directory_of(store).map_err(at_path(store))?, format!("{}-mirrors", resolved(store).display()));
+    let mut left = list(own.parent().unwrap_or(store))?;
+    left.retain(|path| path.to_string_lossy().starts_with(&prefix));
+    if !left.contains(&own) || create_private(&own).is_err() {
+        return Ok(left);
+    }
+    left.retain(|path| *path != own);
+    for path in list(&own)? {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let Some((stem, _)) = name.split_once(".duckdb") else { continue };
+        let lock = stem.starts_with(PREFIX).then(|| File::create(own.join(format!("{stem}.lock")))).transpose()?;
+        if lock.as_ref().is_none_or(|lock| lock.try_lock().is_err()) {
+            left.push(path);
+        } else if !dry_run {
+            if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }.map_err(at_path(&path))?;
+        }
+    }
+    Ok(left)
+}
+
 /// Starts the mirror of a branch, after any other command has finished with it.
 pub fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
     // These failures must not discard the database.

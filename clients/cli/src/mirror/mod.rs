@@ -18,6 +18,7 @@ mod settings;
 mod socket;
 mod sql;
 
+pub use kept::discard as discard_kept;
 pub use query::run as query;
 pub use service::MirrorService;
 pub use settings::{MirrorSettings, resolve};

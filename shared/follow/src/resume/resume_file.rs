@@ -103,7 +103,7 @@ fn identity(head: &Snapshot) -> Result<Option<Vec<u8>>> {
         return Ok(None);
     }
     // Two copies of a store may have different versions with one number. The entry may be pruned.
-    let entry = store.entries(BranchId::MAIN, Version(version - 1))?.headers().next();
+    let entry = store.entries(BranchId::MAIN, Version(version - 1))?.local().headers().next();
     let time_ms = entry.and_then(|entry| entry.ok()).map_or(0, |entry| entry.time_ms as u64);
     let first_page = checksum(&head.page(PageNo(1)).map_err(ConnectionError::from)?);
     let mut bytes = Vec::new();

@@ -25,3 +25,4 @@ pub use disk::{disk_to_follow, disk_to_rebase, open_options, restored_disk, set_
 pub use fill::fetch_missing;
 pub use fill::{Progress, complete, fetch_rest, missing_ends};
 pub use pack::{PartialPack, data_path, table_path};
+pub use reader::is_interrupted;

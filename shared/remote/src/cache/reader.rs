@@ -30,6 +30,11 @@ const READING: &str = "reading pages from object storage";
 /// The host's check for whether the calling thread's query was cancelled.
 pub static IS_INTERRUPTED: OnceLock<fn() -> bool> = OnceLock::new();
 
+/// Returns true if the calling thread's query was cancelled.
+pub fn is_interrupted() -> bool {
+    IS_INTERRUPTED.get().is_some_and(|asked| asked())
+}
+
 pub struct Reader {
     pack: Arc<PartialPack>,
     bucket: Arc<Bucket>,
@@ -64,7 +69,7 @@ impl Reader {
             return Ok(());
         }
         let start = Instant::now();
-        let is_interrupted = || self.stopped.load(Relaxed) || IS_INTERRUPTED.get().is_some_and(|asked| asked());
+        let is_interrupted = || self.stopped.load(Relaxed) || is_interrupted();
         let is_silent = || start.elapsed() >= TIMEOUT && !self.bucket.has_received_within(TIMEOUT);
         let should_continue = || !is_silent() && !is_interrupted();
         let failed = |error: RemoteError| match error.kind() {

@@ -8,6 +8,7 @@ use maniac_disk::{Access, Disk};
 
 use crate::client::location::folder_url;
 use crate::error::RemoteError;
+use crate::format::{ROOT_NAME, is_collectable};
 
 /// The names in a backup's or an origin's folder. `object_store` appends `#N` while it writes.
 const NAMES: [&str; 13] = [
@@ -73,6 +74,26 @@ impl Folder<'_> {
         path.parent().map_or(Ok(()), create_durably)?;
         let written = write();
         inherit_owner(&path).map_err(failed(&path, "changing the owner")).and(written)
+    }
+
+    /// Removes the files of killed uploads, which a listing omits. The caller holds the upload
+    /// lock.
+    pub(crate) fn remove_unfinished(self) -> Result<(), RemoteError> {
+        let mut folders = vec![String::new()];
+        while let Some(folder) = folders.pop() {
+            let directory = self.0.join(&folder);
+            for name in Os.list(&directory).map_err(failed(&directory, "listing"))? {
+                let (path, name) = (directory.join(&name), format!("{folder}{}", name.display()));
+                if name.split_once('#').is_some_and(|(name, _)| name == ROOT_NAME || is_collectable(name)) {
+                    Os.remove(&path).map_err(failed(&path, "deleting"))?;
+                } else if (folder == "log/" || name == "log" || name == "chunks")
+                    && Os.stat(&path).is_ok_and(|stat| stat.is_directory)
+                {
+                    folders.push(name + "/");
+                }
+            }
+        }
+        Ok(())
     }
 
     fn access_from(self, store: &Path) -> Result<Access, RemoteError> {

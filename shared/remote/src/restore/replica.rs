@@ -130,7 +130,7 @@ fn failure_path(store: &Path) -> PathBuf {
 }
 
 /// Takes the lock that serializes creating, opening and removing a replica.
-fn lock(disk: &dyn Disk, store: &Path) -> Result<Box<dyn Locks>, RemoteError> {
+pub fn lock(disk: &dyn Disk, store: &Path) -> Result<Box<dyn Locks>, RemoteError> {
     let path = store.with_extension("lock");
     let locks = disk.locks(&path).map_err(io(&path, "open"))?;
     locks.lock(0).map_err(io(&path, "lock"))?;
@@ -138,7 +138,7 @@ fn lock(disk: &dyn Disk, store: &Path) -> Result<Box<dyn Locks>, RemoteError> {
 }
 
 /// Returns the path of a bucket's replica, and creates the cache directory.
-fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, RemoteError> {
+pub fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, RemoteError> {
     let disk = bucket.disk();
     // An empty `cache_dir` has no absolute form, so it selects the default.
     let given = std::path::absolute(&*percent_encoding::percent_decode_str(cache_dir).decode_utf8_lossy()).ok();

@@ -122,10 +122,17 @@ pub fn restore_from(
     let _guard = lock_staging(disk, &staging, target, access)?;
     // If a checkpoint is lost, retry with an older one. If a log piece is lost, retry with the
     // version before it, so that the error can name a version that is known to be restorable.
+    let key = ambient_key(&staging)?;
     let (mut earlier, mut loss) = (None, None);
     let (mut intact, mut later) = (state.index.checkpoints.clone(), Vec::new());
     let version = loop {
-        let attempt = Attempt { later: &later, fetch, follows, needs_key: loss.is_some() && earlier.is_none() };
+        let attempt = Attempt {
+            later: &later,
+            key: key.as_ref(),
+            fetch,
+            follows,
+            needs_key: loss.is_some() && earlier.is_none(),
+        };
         let error = match assemble(bucket, &state, &staging, earlier.as_ref().or(at), attempt, progress) {
             Ok((_, Some(needed))) if go_back_to(needed, bucket, &mut state, earlier.as_ref().or(at)) => continue,
             Ok((version, _)) => break version,
@@ -264,10 +271,24 @@ fn precedes_root(name: &str) -> bool {
 #[derive(Clone, Copy)]
 struct Attempt<'a> {
     later: &'a [StoredCheckpoint],
+    key: Option<&'a GivenKey>,
     fetch: FetchMode,
     follows: bool,
     /// A checkpoint is lost. Only opening the store shows whether the log can replace it.
     needs_key: bool,
+}
+
+/// Downloads the last checkpoint of `state` lazily, and the log from there to `end`.
+pub fn download_span(
+    bucket: &Arc<Bucket>,
+    state: &BucketState,
+    directory: &Path,
+    end: Version,
+    key: Option<&GivenKey>,
+    progress: Progress<'_>,
+) -> Result<(), RemoteError> {
+    let attempt = Attempt { later: &[], key, fetch: FetchMode::OnDemand, follows: false, needs_key: false };
+    assemble(bucket, state, directory, Some(&VersionRef::Version(end)), attempt, progress).map(drop)
 }
 
 /// Builds a store in the staging directory, reusing intact files. See `finish` for the result.
@@ -406,11 +427,10 @@ fn finish(
     staging: &Path,
     plan: &RestorePlan<'_>,
     at: Option<&VersionRef>,
-    Attempt { follows, needs_key, .. }: Attempt<'_>,
+    Attempt { follows, needs_key, key, .. }: Attempt<'_>,
 ) -> Result<(Version, Option<Version>), RemoteError> {
     let disk = bucket.disk();
-    let key = ambient_key(staging)?;
-    let version = shorten(bucket.shared_disk(), (staging, key.as_ref()), plan.last, |header| match at {
+    let version = shorten(bucket.shared_disk(), (staging, key), plan.last, |header| match at {
         Some(VersionRef::Version(asked)) => header.version <= *asked,
         _ => true,
     });

@@ -65,6 +65,20 @@ pub fn list(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Vec<
     Ok(objects.iter().filter_map(history).collect())
 }
 
+/// Returns the URL of each folder that is set aside, even if its history is incomplete.
+pub fn folders(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Vec<String>, RemoteError> {
+    let aside = bucket.below(ASIDE);
+    let objects = aside.list(should_continue)?;
+    let data = objects
+        .iter()
+        .filter_map(|object| object.name.split_once('/'))
+        .filter(|(_, name)| *name == ROOT_NAME || is_collectable(name));
+    Ok(BTreeSet::from_iter(data.map(|(folder, _)| folder))
+        .iter()
+        .map(|name| aside.below(name).url().to_owned())
+        .collect())
+}
+
 /// Returns the folder of a history, relative to the prefix.
 pub fn folder_name(kind: &str, id: u64) -> String {
     format!("{ASIDE}/{kind}-{id:016x}")

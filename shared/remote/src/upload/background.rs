@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{Kind, Version};
 use maniac_disk::{Disk, threads};
-use maniac_store::{LogPosition, Remote, RemoteSetting, Store, Task, TaskLock, UploadProgress};
+use maniac_store::{LogPosition, Remote, RemoteSetting, Retention, Store, Task, TaskLock, UploadProgress};
 use parking_lot::{Condvar, Mutex};
 
 use crate::cache::fetch_in_background;
@@ -70,6 +70,12 @@ fn running(store: &Arc<Store>) -> Option<Arc<Upload>> {
     let mut running = RUNNING.lock();
     running.retain(|upload| upload.store.strong_count() > 0);
     running.iter().find(|upload| std::ptr::eq(upload.store.as_ptr(), &**store)).cloned()
+}
+
+/// Opens a store's bucket. That of a running upload is preferred, since it may have credentials.
+pub fn bucket_in_use(remote: &Remote) -> Result<Arc<Bucket>, RemoteError> {
+    let running = RUNNING.lock().iter().find(|upload| upload.remote == *remote).map(|upload| upload.bucket.clone());
+    running.map_or_else(|| Bucket::open(&remote.url, &remote.options).map(Arc::new), Ok)
 }
 
 /// Makes the store the writer of a bucket, saves that setting, and starts background uploads.
@@ -264,6 +270,7 @@ pub fn transfer_progress(store: &Arc<Store>) -> (u64, u64) {
 }
 
 /// Deletes the objects that have been unreferenced for an hour. A `dry_run` only lists them.
+/// With a retention of 0, it deletes the history before the newest local checkpoint at once.
 ///
 /// # Errors
 /// `NoRemote`, `Fenced` or `Refused` unless this store is the bucket's writer. `Corrupt` if a
@@ -273,7 +280,13 @@ pub fn collect_garbage(
     dry_run: bool,
     should_continue: ShouldContinue<'_>,
 ) -> Result<BucketGarbage, RemoteError> {
-    with_uploader(store, should_continue, |uploader| uploader.collect(store, dry_run, should_continue))
+    with_uploader(store, should_continue, |uploader| {
+        let has_grace = !matches!(store.retention()?, Retention::Versions(0) | Retention::Time(0));
+        if !has_grace && !dry_run {
+            uploader.expire_now(store, should_continue)?;
+        }
+        uploader.collect(store, dry_run, has_grace, should_continue)
+    })
 }
 
 /// Downloads and checks every object that a restore may read, and uploads those again that are
@@ -290,7 +303,7 @@ pub fn verify(store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result
 }
 
 /// Runs a maintenance task while no upload runs, and records the corruption that it reports.
-fn with_uploader<T>(
+pub fn with_uploader<T>(
     store: &Arc<Store>,
     should_continue: ShouldContinue<'_>,
     task: impl FnOnce(&mut Uploader) -> Result<T, RemoteError>,
@@ -674,7 +687,7 @@ fn collect_orphans(since_ms: i64, store: &Store, uploader: &mut Uploader, should
     if since_ms == 0 || now_ms <= since_ms + GRACE_MS {
         return since_ms;
     }
-    let Err(error) = uploader.collect(store, false, should_continue) else { return 0 };
+    let Err(error) = uploader.collect(store, false, true, should_continue) else { return 0 };
     uploader.record_gc_failure(error, now_ms);
     now_ms
 }

@@ -6,7 +6,7 @@ use maniac_store::Store;
 
 use crate::client::bucket::ShouldContinue;
 use crate::error::RemoteError;
-use crate::format::is_collectable;
+use crate::format::{is_collectable, is_index};
 use crate::upload::aside;
 use crate::upload::uploader::{GRACE_MS, Uploader};
 
@@ -22,11 +22,12 @@ pub struct BucketGarbage {
 impl Uploader {
     /// Deletes the objects that have been unreferenced for the grace period, or with `dry_run` only
     /// lists them. The caller holds the upload lock. Fails with `Corrupt`, and deletes nothing, if
-    /// a referenced object is missing.
+    /// a referenced object is missing. Without `has_grace`, expired history is deleted at once.
     pub fn collect(
         &self,
         store: &Store,
         dry_run: bool,
+        has_grace: bool,
         should_continue: ShouldContinue<'_>,
     ) -> Result<BucketGarbage, RemoteError> {
         let state = self.read_owned(should_continue)?;
@@ -47,7 +48,11 @@ impl Uploader {
         }
         for object in objects {
             let name = object.name.as_str();
-            let is_old = if listed.contains(name) { due.contains(name) } else { object.written_ms <= old };
+            let is_old = if listed.contains(name) {
+                due.contains(name) || !has_grace && !is_index(name)
+            } else {
+                object.written_ms <= old
+            };
             if is_collectable(name) && !referenced.contains(name) && is_old {
                 garbage.bytes += object.bytes;
                 garbage.objects.push(object.name);

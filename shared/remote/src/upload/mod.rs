@@ -15,4 +15,4 @@ pub mod rebase;
 pub mod uploader;
 pub mod verify;
 mod watcher;
-mod writer;
+pub mod writer;

@@ -18,7 +18,7 @@ use maniac_log::LogError;
 use maniac_store::{CheckpointFiles, LogPiece, LogPosition, Store, StoreError};
 
 use super::plan::{CheckpointChoice, LogChange, UploadPlan, choose_checkpoint};
-use super::writer::{WriterId, is_node};
+use super::writer::{WriterId, is_node, next_generation};
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::client::salvage::{Salvaged, salvage};
 use crate::client::state::BucketState;
@@ -167,7 +167,7 @@ impl Uploader {
                 return Err(RemoteError::AnotherStore { url: url() });
             }
             Some(state) if store.is_replica() && is_node(state.root.writer) => state,
-            Some(state) if state.root.writer == self.writer.0 => {
+            Some(state) if self.writer.is_standalone(state.root.writer) => {
                 // This fails if the log has diverged, but allows for a key rotation.
                 self.has_other_files(store, &state, &store.replication_source().key_file()?.unwrap_or_default())?;
                 state
@@ -228,6 +228,30 @@ impl Uploader {
         let Root { store: id, writer, number, index, key, .. } = state.root;
         state.root = Root { number, index, ..Root::first(id, writer, key) };
         self.send(store, state, true, should_continue).map(drop)
+    }
+
+    /// Uploads the whole store in place of its own history, of which nothing is set aside.
+    pub fn start_generation(
+        &mut self,
+        store: &Arc<Store>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        self.state = None;
+        let mut state = self.read_writable(store, should_continue)?;
+        state.root.writer = next_generation(state.root.writer);
+        self.replace_all(store, state, should_continue)
+    }
+
+    /// Uploads the newest checkpoint although it is not due, so that the history before it expires.
+    pub fn expire_now(&mut self, store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        self.flush(store, Version(0), should_continue)?;
+        let mut state = self.state.take().expect("an upload has succeeded");
+        if self.send_checkpoints(store, &mut state, true, should_continue)? {
+            expire(store, &mut state)?;
+            state.write_index(&self.bucket, should_continue)?;
+            self.publish(store, &mut state, should_continue)?;
+        }
+        Ok(())
     }
 
     /// Reads the leader's progress on a follower, and returns it as a position in the local log.

@@ -6,6 +6,14 @@ use crate::format::FOREIGN;
 /// The top 32 bits of a writer id that belongs to a cluster node.
 const NODE: u128 = u32::from_be_bytes(*b"NODE") as u128;
 
+/// The bits of a standalone writer id that each erasure increments.
+const GENERATION: u128 = 0xffff << 64;
+
+/// Returns another id of the same standalone writer, which makes replicas discard their files.
+pub fn next_generation(writer: u128) -> u128 {
+    writer & !GENERATION | writer.wrapping_add(1 << 64) & GENERATION
+}
+
 /// Returns the writer id of a node that takes over at root number `since`. The id changes with each
 /// takeover, so that replicas and pack marks from the node's earlier leadership become invalid.
 fn as_node(writer: u128, since: u64) -> u128 {
@@ -21,16 +29,23 @@ pub fn is_node(writer: u128) -> bool {
 pub struct WriterId(pub u128);
 
 impl WriterId {
+    /// Returns true if a root's `writer` is this directory outside a cluster, in any generation.
+    pub fn is_standalone(self, writer: u128) -> bool {
+        (writer ^ self.0) & !GENERATION == 0
+    }
+
     /// Returns true if a root's `writer` is this directory, standalone or as a node.
     pub fn matches(self, writer: u128) -> bool {
-        writer == self.0 || is_node(writer) && writer as u64 == self.0 as u64
+        self.is_standalone(writer) || is_node(writer) && writer as u64 == self.0 as u64
     }
 
     /// Makes this directory the writer of the next root. A node that takes over marks the packs of
     /// the newest checkpoint as foreign.
     pub fn sign(self, in_cluster: bool, state: &mut BucketState) {
         if !in_cluster {
-            state.root.writer = self.0;
+            if !self.is_standalone(state.root.writer) {
+                state.root.writer = self.0;
+            }
         } else if !self.matches(state.root.writer) {
             state.root.writer = as_node(self.0, state.root.number);
             let newest = state.index.checkpoints.last_mut().into_iter();

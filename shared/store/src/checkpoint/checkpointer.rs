@@ -355,16 +355,26 @@ impl<'a> Checkpointer<'a> {
 
     /// Writes a checkpoint. The caller must hold the checkpoint lock.
     pub(crate) fn run_locked(&self, trigger: Trigger) -> Result<Option<Checkpoint>, StoreError> {
-        self.write(trigger, None)
+        self.write(trigger, None, None)
     }
 
     /// Like [`Checkpointer::run_locked`], but adds a bulk tree. A commit waits for this checkpoint,
     /// so it leaves compaction to the next one.
     pub(crate) fn run_with(&self, bulk: &BulkTree<'_>) -> Result<Option<Checkpoint>, StoreError> {
-        self.write(Trigger::Request, Some(bulk))
+        self.write(Trigger::Request, Some(bulk), None)
     }
 
-    fn write(&self, trigger: Trigger, bulk: Option<&BulkTree<'_>>) -> Result<Option<Checkpoint>, StoreError> {
+    /// Like [`Checkpointer::run_locked`], but adds a version that the local history lacks.
+    pub(crate) fn run_pinning(&self, archived: &Snapshot) -> Result<Option<Checkpoint>, StoreError> {
+        self.write(Trigger::Request, None, Some(archived))
+    }
+
+    fn write(
+        &self,
+        trigger: Trigger,
+        bulk: Option<&BulkTree<'_>>,
+        archived: Option<&Snapshot>,
+    ) -> Result<Option<Checkpoint>, StoreError> {
         reload_keys(self.log)?;
         restore_catalog(self.log)?;
         // Another process may have written a checkpoint meanwhile.
@@ -414,35 +424,26 @@ impl<'a> Checkpointer<'a> {
         let (packs, dictionary, number) = with_dictionary(self.store, &epoch, version, packs, number)?;
         let compression = effective_compression(self.log, &epoch.index.read());
         let mut writer = Writer::begin(&packs, number, compression, dictionary)?;
-        let roots = self.write_branches(&epoch, version, &mut writer)?;
-        let pins = self.write_pins(&epoch, version, &roots, &mut writer)?;
-        let bulk_root = bulk.map(|bulk| bulk.write(&roots[bulk.branch.0 as usize].1, &mut writer)).transpose()?;
+        let mut draft = self.draft(&epoch, &mut writer)?;
+        if let Some(snapshot) = archived {
+            let (branch, at) = (snapshot.branch(), snapshot.version());
+            let all = Vec::from_iter((1..=snapshot.page_count()).map(PageNo));
+            let root = write_pages(snapshot, &draft.branches[branch.0 as usize].root, &all, &mut writer)?;
+            draft.pins.push(Pin { branch, at, version: at, root });
+        }
+        let bulk_root =
+            bulk.map(|bulk| bulk.write(&draft.branches[bulk.branch.0 as usize].root, &mut writer)).transpose()?;
         let bytes = if writer.is_empty() { 0 } else { writer.finish()? };
         let packs = packs.with(packs.numbers().chain((bytes > 0).then_some(number)).collect::<Vec<u32>>());
-        let mut manifest = {
-            let index = epoch.index.read();
-            let branches = (0..index.next_branch().0).map(BranchId).zip(&roots);
-            let branches = branches.map(|(id, (head, root))| {
-                let state = index.branch_or_dropped(id).expect("branches have numbers in order");
-                at_checkpoint(state, *head, *root)
-            });
-            Manifest {
-                version,
-                time_ms: index.last_time_ms(),
-                segment,
-                offset,
-                page_size,
-                branches: branches.collect(),
-                pins,
-                bulk_root,
-                tags: index.tags().cloned().collect(),
-                retention: index.retention(),
-                size_limits: index.size_limits(),
-                compression,
-                packs: packs.sorted_numbers(),
-                live_bytes: index.live_bytes(),
-                last_pack: number,
-            }
+        let mut manifest = Manifest {
+            segment,
+            offset,
+            page_size,
+            bulk_root,
+            compression,
+            packs: packs.sorted_numbers(),
+            last_pack: number,
+            ..draft
         };
         let is_full = trigger == Trigger::GarbageCollection;
         let copied = match bulk {
@@ -455,6 +456,35 @@ impl<'a> Checkpointer<'a> {
         self.epochs.switch_to(Epoch::from_checkpoint(self.log, &manifest)?)?;
         tracing::info!(store = %self.log.path().display(), %version, bytes, compacted_bytes = copied, "checkpoint finished");
         Ok(Some(Checkpoint { version, bytes: bytes + copied }))
+    }
+
+    /// Writes the trees at the end of a private epoch, and returns their manifest without its
+    /// packs.
+    pub(crate) fn draft(&self, epoch: &Arc<Epoch>, writer: &mut Writer) -> Result<Manifest, StoreError> {
+        let (cursor, version) = (*epoch.cursor.lock(), epoch.index.read().last());
+        let roots = self.write_branches(epoch, version, writer)?;
+        let pins = self.write_pins(epoch, version, &roots, writer)?;
+        let index = epoch.index.read();
+        let branches = (0..).map(BranchId).zip(roots).map(|(id, (head, root))| {
+            at_checkpoint(index.branch_or_dropped(id).expect("branches have numbers in order"), head, root)
+        });
+        Ok(Manifest {
+            version,
+            time_ms: index.last_time_ms(),
+            segment: epoch.log_reader.segment(cursor.segment).first,
+            offset: cursor.offset,
+            page_size: index.page_size(),
+            branches: branches.collect(),
+            pins,
+            bulk_root: None,
+            tags: index.tags().cloned().collect(),
+            retention: index.retention(),
+            size_limits: index.size_limits(),
+            compression: effective_compression(self.log, &index),
+            packs: Vec::new(),
+            live_bytes: index.live_bytes(),
+            last_pack: index.last_pack(),
+        })
     }
 
     /// Writes each branch as of `version`, and returns its head and root, indexed by branch id.
@@ -537,7 +567,7 @@ impl<'a> Checkpointer<'a> {
     }
 
     /// Returns true if the entry commits atomically with the next one.
-    fn is_inside_group(&self, epoch: &Epoch, version: Version) -> Result<bool, StoreError> {
+    pub(crate) fn is_inside_group(&self, epoch: &Epoch, version: Version) -> Result<bool, StoreError> {
         let index = epoch.index.read();
         let Some(meta) = index.entry(version) else { return Ok(false) };
         Ok(epoch.log_reader.segment(meta.segment).entry(meta.offset)?.header.more)
@@ -545,9 +575,9 @@ impl<'a> Checkpointer<'a> {
 }
 
 /// Removes the new packs of a failed checkpoint, so that retries do not accumulate them.
-struct UnreferencedPacks<'s> {
-    log: &'s Log,
-    numbers: Vec<u32>,
+pub(crate) struct UnreferencedPacks<'s> {
+    pub log: &'s Log,
+    pub numbers: Vec<u32>,
 }
 
 impl Drop for UnreferencedPacks<'_> {

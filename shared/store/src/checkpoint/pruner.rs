@@ -131,6 +131,24 @@ impl<'a> Pruner<'a> {
         self.remove_obsolete(&kept)
     }
 
+    /// Makes the checkpoint at `first` the base, regardless of retention. Returns false, and
+    /// removes nothing, if a recent entry needs an older one. The caller must hold the checkpoint
+    /// lock.
+    pub(crate) fn prune_before(&self, first: Version) -> Result<bool, StoreError> {
+        let all = Manifest::read_all(self.log)?;
+        let kept = Vec::from_iter(all.iter().skip_while(|at| at.version != first));
+        let is_removed = self.log.with_appends_blocked(|| {
+            if kept.is_empty() || self.oldest_referenced()?.is_some_and(|oldest| oldest < first) {
+                return Ok(false);
+            }
+            self.remove_checkpoints(&all, &kept).map(|()| true)
+        })?;
+        if is_removed {
+            self.remove_obsolete(&RetainedSet { segment: kept[0].segment, checkpoints: kept })?;
+        }
+        Ok(is_removed)
+    }
+
     /// Records the clock of an idle store, which has no commits that could confirm a later reading.
     fn record_clock(&self) -> Result<(), StoreError> {
         let (now_ms, last_ms, before) =

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use maniac_base::Version;
 use maniac_log::{CLOCK_TOLERANCE_MS, Log};
 
+use crate::archive::Reach;
 use crate::clock_file::ClockFile;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
@@ -67,7 +68,7 @@ impl CommitClock {
         {
             return Ok(Some(false));
         }
-        let first_ms = match self.epochs.search_time(&epoch, now_ms) {
+        let first_ms = match self.epochs.search_time(&epoch, now_ms, Reach::Local) {
             Err(StoreError::HistoryPruned { oldest, .. }) => Manifest::read(&self.log, oldest)?.time_ms,
             search => search?.next_ms().unwrap_or(last_ms),
         };

@@ -15,7 +15,6 @@ use crate::error::StoreError;
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::replication::install::CheckpointImage;
-use crate::retention::Retention;
 use crate::store::Store;
 
 /// How long a cluster may take to commit what its leader has written.
@@ -256,13 +255,7 @@ impl<'a> ReplicationSource<'a> {
         };
         let retention = self.epochs.retention()?;
         let (head, now_ms) = (self.store.head(), self.log.disk().now_ms());
-        let is_old = |&(version, time_ms): &(Version, i64)| {
-            version <= oldest
-                && match retention {
-                    Retention::Versions(versions) => version.0 <= head.0.saturating_sub(versions),
-                    Retention::Time(ms) => time_ms <= now_ms.saturating_sub_unsigned(ms),
-                }
-        };
+        let is_old = |at: &(Version, i64)| at.0 <= oldest && retention.starts_after(*at, (head, now_ms));
         Ok(checkpoints.iter().rposition(is_old))
     }
 

@@ -98,6 +98,14 @@ impl<'a> UploadState<'a> {
         Ok(self.last_remote()?.filter(|file| !file.is_disabled).map(|file| file.remote))
     }
 
+    /// Returns the URL of the last destination, even if uploads are off.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn last_url(&self) -> Result<Option<String>, StoreError> {
+        Ok(self.last_remote()?.map(|file| file.remote.url))
+    }
+
     /// Returns the setting to replicate, or the default if no bucket was ever set.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use maniac_base::{BranchId, PageError, PageErrorKind, PageNo, Version};
 use maniac_chunk::{Packs, Root};
 use maniac_log::{LogError, TruncationCount};
 
+use crate::archive::Reach;
 use crate::epoch::Epoch;
 use crate::error::{StoreError, before_history};
 use crate::index::{Lineage, Origin};
@@ -77,6 +78,15 @@ enum Backing {
 
 impl Snapshot {
     pub(crate) fn at_version(store: &Arc<Store>, branch: BranchId, at: Version) -> Result<Snapshot, StoreError> {
+        Snapshot::within(store, branch, at, Reach::Local)
+    }
+
+    pub(crate) fn within(
+        store: &Arc<Store>,
+        branch: BranchId,
+        at: Version,
+        reach: Reach,
+    ) -> Result<Snapshot, StoreError> {
         store.epochs().retry_if_pruned(|| {
             let head = store.epochs().refresh()?;
             let epoch = store.epochs().current();
@@ -91,7 +101,7 @@ impl Snapshot {
                     });
                 }
             }
-            Snapshot::from_epoch(store, &epoch, branch, at)
+            Snapshot::from_lineage(store, &epoch, branch, &[(branch, at)], reach)
         })
     }
 
@@ -115,16 +125,17 @@ impl Snapshot {
         branch: BranchId,
         at: Version,
     ) -> Result<Snapshot, StoreError> {
-        Snapshot::from_lineage(store, epoch, branch, &[(branch, at)])
+        Snapshot::from_lineage(store, epoch, branch, &[(branch, at)], Reach::Local)
     }
 
     /// Takes a snapshot of the first branch of `lineage` that exists in `epoch`. The branches
     /// before it were created later, so they have the same content.
-    fn from_lineage(
+    pub(crate) fn from_lineage(
         store: &Arc<Store>,
         epoch: &Arc<Epoch>,
         branch: BranchId,
         lineage: &[(BranchId, Version)],
+        reach: Reach,
     ) -> Result<Snapshot, StoreError> {
         let (history, lineage, depth, origin, newest, page_size) = {
             let index = epoch.index.read();
@@ -151,18 +162,10 @@ impl Snapshot {
                 // The newest checkpoint pins fork points, even if their log has been pruned.
                 let now = store.epochs().current();
                 let is_pinned = now.index.read().pin(branch, at).is_some();
-                let earlier = if is_pinned { Ok(now) } else { store.epochs().containing(epoch, at) };
-                let earlier = match earlier {
-                    Err(StoreError::HistoryPruned { .. })
-                        if let Some(oldest) =
-                            store.epochs().equivalent_checkpoint(&[(branch, Version(u64::MAX))], at)? =>
-                    {
-                        rest[0].1 = oldest;
-                        store.epochs().containing(epoch, oldest)?
-                    }
-                    earlier => earlier?,
-                };
-                let before = Snapshot::from_lineage(store, &earlier, branch, &rest)?;
+                let (earlier, at) =
+                    if is_pinned { (now, at) } else { store.epochs().with_branch(epoch, (branch, at), reach)? };
+                rest[0].1 = at;
+                let before = Snapshot::from_lineage(store, &earlier, branch, &rest, reach)?;
                 ((before.version, before.page_count), Backing::Before(before))
             }
         };
@@ -297,8 +300,12 @@ impl Snapshot {
     fn differing_origins(&self, newer: &Snapshot) -> Result<Vec<PageNo>, StoreError> {
         let ((mut pages, one), (more, other)) = (self.checkpoint_base(), newer.checkpoint_base());
         match (one, other) {
-            // Another node's checkpoint was installed in between, so addresses are not comparable.
-            (Some((packs, _)), Some((more, _))) if self.store.is_replica() && !packs.agree_with(more) => {
+            // A checkpoint from another node or from the bucket may use the same pack numbers.
+            (Some((packs, _)), Some((more, _)))
+                if (self.store.is_replica()
+                    || [packs, more].iter().any(|packs| packs.directory().parent() != Some(self.store.path())))
+                    && !packs.agree_with(more) =>
+            {
                 pages.extend((1..=newer.page_count).map(PageNo));
             }
             (Some((_, one)), Some((_, other))) if one == other => (),

@@ -93,7 +93,7 @@ fn trace((base, base_schema): State<'_>, side: &Snapshot, merges: &mut usize) ->
         return None;
     }
     let mut dropped = Vec::new();
-    for entry in side.store().entries(side.branch(), since).ok()?.up_to(side.version()).transactions() {
+    for entry in side.store().entries(side.branch(), since).ok()?.local().up_to(side.version()).transactions() {
         let entry = entry.ok()?;
         if !entry.schema.is_empty() || entry.derived && entry.references.is_none() {
             let (before, after) = (snapshot_at(side, entry.base)?, snapshot_at(side, entry.version)?);

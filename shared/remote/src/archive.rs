@@ -1,0 +1,104 @@
+//! Downloads the history that a store lacks from its bucket. See docs/design/121.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::{Kind, Version};
+use maniac_disk::os::process_access;
+use maniac_log::Log;
+use maniac_store::{ArchiveRequest, Archived, Store, StoreError, VersionRef};
+
+use crate::cache::{is_interrupted, origin, restored_disk};
+use crate::client::bucket::Bucket;
+use crate::client::state::BucketState;
+use crate::error::{RemoteError, io};
+use crate::files::{self, host_disk};
+use crate::format::StoredCheckpoint;
+use crate::restore::replica::{lock, replica_path};
+use crate::restore::staging::download_span;
+use crate::upload::background::bucket_in_use;
+use crate::upload::writer::{WriterId, is_node};
+
+/// A read fails if the bucket is silent for this long.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+type Receiver<'a> = &'a mut dyn FnMut(Archived) -> Result<(), StoreError>;
+
+/// Lets the readers of a store reach the retained versions that only its bucket has.
+pub fn use_archive(store: &Store) {
+    store.set_archive(|request, receive| {
+        read(request, receive).map_err(|error| StoreError::Archive {
+            oldest: request.oldest.0,
+            kind: if error.kind() == Kind::Interrupted && !is_interrupted() { Kind::Unavailable } else { error.kind() },
+            reason: error.to_string(),
+        })
+    });
+}
+
+/// Returns the directory in a store that holds a span during its download.
+pub fn scratch_in(store: &Path) -> PathBuf {
+    store.join("download")
+}
+
+/// Returns the directory for the same purpose, for a user who cannot write to the store.
+pub fn scratch_beside(replica: &Path) -> PathBuf {
+    replica.with_extension("download.d")
+}
+
+fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), RemoteError> {
+    let (log, (oldest, oldest_ms)) = (request.log, request.oldest);
+    let bucket = match &request.remote {
+        Some(remote) => Some(bucket_in_use(remote)?),
+        None => origin::read(&host_disk(), log.path())?.map(|origin| origin.bucket),
+    };
+    let Some(bucket) = bucket else { return Ok(receive(Archived::StartsAt(oldest, oldest_ms))?) };
+    let should_continue = || !is_interrupted() && !bucket.is_silent_for(TIMEOUT);
+    let state = BucketState::read(&bucket, &should_continue)?.filter(|state| precedes(state, request));
+    let Some(mut state) = state else { return Ok(receive(Archived::StartsAt(oldest, oldest_ms))?) };
+    let is_whole = state.log().next().is_some_and(|piece| piece.segment == Version(1));
+    let checkpoints = &mut state.index.checkpoints;
+    checkpoints.retain(|at| at.version < oldest);
+    let fits = |at: &StoredCheckpoint| match request.wanted {
+        VersionRef::Version(version) => at.version <= *version,
+        VersionRef::Time(ms) => at.time_ms <= *ms,
+        VersionRef::Tag(_) => false,
+    };
+    let later = checkpoints.split_off(checkpoints.iter().rposition(fits).map_or(0, |n| n + 1));
+    let (end, end_ms) = later.first().map_or((oldest, oldest_ms), |at| (at.version, at.time_ms));
+    if checkpoints.is_empty() && !is_whole {
+        return Ok(receive(Archived::StartsAt(end, end_ms))?);
+    }
+    with_scratch(&bucket, log.path(), &mut |path| {
+        let key = log.keys().map(|keys| keys.choice().find()).transpose();
+        let key = key.map_err(|reason| StoreError::BadKey { path: log.path().to_owned(), reason })?.flatten();
+        download_span(&bucket, &state, path, end, key.as_ref(), &|_, _| should_continue())?;
+        let span = Log::open(restored_disk(bucket.clone(), false), path.to_owned(), key.as_ref());
+        Ok(receive(Archived::Span(Arc::new(span.map_err(StoreError::from)?)))?)
+    })
+}
+
+/// Returns true if the bucket's history leads to the store's oldest checkpoint. Another writer may
+/// have replaced it with one that has the same version numbers.
+fn precedes(state: &BucketState, request: &ArchiveRequest<'_>) -> bool {
+    let writer = state.root.writer;
+    let is_own = request.remote.as_ref().is_some_and(|remote| WriterId(remote.writer).matches(writer))
+        || request.log.is_replica() && is_node(writer);
+    state.root.store == request.log.id().0
+        && state.root.end.version >= request.oldest.0
+        && (is_own || state.index.checkpoints.iter().any(|at| (at.version, at.time_ms) == request.oldest))
+}
+
+/// Calls `run` with an empty private directory, and removes that. Open files stay readable.
+fn with_scratch(
+    bucket: &Bucket,
+    store: &Path,
+    run: &mut dyn FnMut(&Path) -> Result<(), RemoteError>,
+) -> Result<(), RemoteError> {
+    let disk = bucket.disk();
+    let locked = |path: PathBuf| lock(disk, &path).map(|lock| (path, lock));
+    let (path, _lock) = locked(scratch_in(store)).or_else(|_| locked(scratch_beside(&replica_path(bucket, "")?)))?;
+    files::remove_directory(disk, &path)?;
+    disk.create_directory_for(&path, process_access().private()).map_err(io(&path, "create the directory"))?;
+    run(&path).and(files::remove_directory(disk, &path))
+}

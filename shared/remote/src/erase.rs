@@ -1,0 +1,92 @@
+//! Erases the history before a version from a store, its bucket and its caches. See
+//! docs/design/122.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_store::{ErasurePlan, LogPosition, Store, StoreError, UploadProgress};
+
+use crate::archive::{scratch_beside, scratch_in};
+use crate::cache::fetch_rest;
+use crate::client::bucket::ShouldContinue;
+use crate::error::RemoteError;
+use crate::files::{self, host_disk};
+use crate::format::is_collectable;
+use crate::restore::replica::{lock, replica_path};
+use crate::upload::aside;
+use crate::upload::background::{bucket_in_use, with_uploader};
+use crate::upload::uploader::Uploader;
+
+/// Erases the history before `first`, or with `dry_run` only checks that it can. Also returns the
+/// URLs of the histories that remain set aside. Uploads pause meanwhile, and commits continue.
+///
+/// # Errors
+/// `Fenced` unless the store is its bucket's writer, `Store` if the local erasure fails, and
+/// `Storage` if the bucket does. The kept versions are then intact, and another call completes it.
+pub fn erase(
+    store: &Arc<Store>,
+    first: Version,
+    dry_run: bool,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(ErasurePlan, Vec<String>), RemoteError> {
+    let mut plan = store.eraser(first).plan()?;
+    let bucket = store.upload_state().remote()?.as_ref().map(bucket_in_use).transpose()?;
+    if !dry_run {
+        // Open snapshots of a partly restored store would lose their pages.
+        fetch_rest(store.path(), &|_, _| should_continue())?;
+        plan = match bucket {
+            None => store.eraser(first).erase(should_continue)?,
+            Some(_) => {
+                with_uploader(store, should_continue, |uploader| erase_both(store, uploader, first, should_continue))?
+            }
+        };
+        store.upload_state().clear_rebase_directory();
+        remove_cache(&scratch_in(store.path()))?;
+        // A user who cannot create the cache directory has no replica.
+        if let Some(Ok(replica)) = bucket.as_ref().map(|bucket| replica_path(bucket, "")) {
+            remove_cache(&replica).and(remove_cache(&scratch_beside(&replica)))?;
+        }
+    }
+    let Some(bucket) = bucket else { return Ok((plan, Vec::new())) };
+    Ok((plan, aside::folders(&bucket, should_continue)?))
+}
+
+fn erase_both(
+    store: &Arc<Store>,
+    uploader: &mut Uploader,
+    first: Version,
+    should_continue: ShouldContinue<'_>,
+) -> Result<ErasurePlan, RemoteError> {
+    let (bucket, uploads) = (uploader.bucket().clone(), store.upload_state());
+    // If this process is killed, uploads continue after the segment that the erasure splits.
+    let end = store.log().end_segment(0).map_err(StoreError::from)?;
+    store.log().publish_up_to(end.version, store.truncations()).map_err(StoreError::from)?;
+    uploader.flush(store, Version(0), should_continue)?;
+    // Objects that appear later may belong to another writer.
+    let objects = bucket.list(should_continue)?;
+    // The store becomes the only source of the kept versions, so it must prune none of them. This
+    // also invalidates the roots that other processes have cached.
+    uploads.set_progress(&UploadProgress { version: Version(0), ..uploads.progress()? })?;
+    let plan = store.eraser(first).erase(should_continue)?;
+    uploader.start_generation(store, should_continue)?;
+    let state = uploader.read_owned(should_continue)?;
+    let (LogPosition { version, segment, offset }, time_ms) = (state.root.end, state.root.time_ms);
+    uploads.set_progress(&UploadProgress { version, segment, offset, time_ms, ..uploads.progress()? })?;
+    let referenced = state.referenced();
+    let old = objects.iter().filter(|object| is_collectable(&object.name) && !referenced.contains(&object.name));
+    for object in old.chain(aside::expired(&objects, plan.time_ms)) {
+        bucket.delete(&object.name, should_continue)?;
+    }
+    bucket.folder().map_or(Ok(()), |folder| folder.remove_unfinished())?;
+    Ok(plan)
+}
+
+fn remove_cache(path: &Path) -> Result<(), RemoteError> {
+    let disk = &*host_disk();
+    if disk.stat(path).is_err() {
+        return Ok(());
+    }
+    let _lock = lock(disk, path)?;
+    files::remove_directory(disk, path)
+}

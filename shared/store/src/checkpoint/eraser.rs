@@ -1,0 +1,328 @@
+//! Removes every byte of the history before a version. See docs/design/122.
+//!
+//! ```text
+//!   before   log  1 2 3 4 5 6 | 7 8      checkpoints at 2 and 7, in packs 1 and 2
+//!   after    log          5 6 | 7 8 | 9  checkpoints at 4, 7 and 9, in new packs
+//! ```
+//!
+//! Each step leaves a valid store that has all the kept versions, and only the last one removes
+//! any.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use maniac_base::{BranchId, PageNo, PageSource, Version};
+use maniac_chunk::{Packs, Root, Writer};
+use maniac_disk::replace_whole;
+use maniac_log::{
+    ClosedSegment, Defect, EntryKind, HEADER, LockFile, LockName, Log, SegmentInfo, TagNote, segment_path,
+};
+
+use crate::checkpoint::checkpointer::{Checkpointer, UnreferencedPacks, write_pages};
+use crate::checkpoint::dictionary::with_dictionary;
+use crate::checkpoint::pack_numbers::{check_pack_number, create_directories, next_pack};
+use crate::checkpoint::pruner::Pruner;
+use crate::checkpoint::references::referenced_by;
+use crate::checkpoint::repack::Repacker;
+use crate::compression_scheduler::compress;
+use crate::epoch::{Epoch, newest_checkpoint, pack_directory};
+use crate::epoch_set::EpochSet;
+use crate::error::StoreError;
+use crate::followed_file::effective_compression;
+use crate::free_space::maintenance_budget;
+use crate::lock::{reload_keys, with_checkpoint_lock};
+use crate::manifests::catalog;
+use crate::manifests::manifest::{Manifest, Pin};
+use crate::manifests::repair::restore_catalog;
+use crate::settings::Settings;
+use crate::snapshot::Snapshot;
+use crate::store::Store;
+
+/// A branch or a tag through which older data outlives an erasure.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Holder {
+    /// `branch` or `tag`.
+    pub kind: &'static str,
+    /// The name of the branch or tag.
+    pub name: String,
+    /// True if it no longer exists, but is a part of kept versions.
+    pub is_dropped: bool,
+}
+
+/// The outcome of [`Eraser::plan`].
+pub struct ErasurePlan {
+    /// The commit time of the oldest kept version, in milliseconds since the Unix epoch.
+    pub time_ms: i64,
+    /// The branches and tags that keep older data.
+    pub holders: BTreeSet<Holder>,
+    /// The erased versions to which kept entries refer, each with the last such entry.
+    references: BTreeMap<(BranchId, Version), Version>,
+}
+
+/// Erases a store's local history before a version, while other processes read and write.
+pub struct Eraser<'a> {
+    store: &'a Arc<Store>,
+    log: &'a Arc<Log>,
+    epochs: &'a EpochSet,
+    /// The oldest version to keep. Its own entry is removed, since that holds the replaced values.
+    first: Version,
+}
+
+impl<'a> Eraser<'a> {
+    pub(crate) fn new(store: &'a Arc<Store>, first: Version) -> Self {
+        Eraser { store, log: store.log(), epochs: store.epochs(), first }
+    }
+
+    fn refuse<T>(&self, reason: impl Into<String>) -> Result<T, StoreError> {
+        Err(StoreError::CannotErase { path: self.log.path().to_owned(), version: self.first, reason: reason.into() })
+    }
+
+    /// Checks that the erasure is possible, and finds what it would leave. Nothing is changed.
+    ///
+    /// # Errors
+    /// `CannotErase` with the reason, and `Log` if a file cannot be read.
+    pub fn plan(&self) -> Result<ErasurePlan, StoreError> {
+        let (head, first) = (self.epochs.refresh()?, self.first);
+        if self.log.is_replica() {
+            return self.refuse("it is a node of a cluster. Call maniac_retain(0), and then maniac_gc() on each node");
+        } else if first > head {
+            return self.refuse(format!("the newest version is {head}"));
+        }
+        let (base, now) = (self.epoch_to(first)?, self.epochs.current());
+        if Checkpointer::new(self.store).is_inside_group(&base, first)? {
+            return self.refuse("it was committed together with the next version. Name that one");
+        } else if base.index.read().page_size() == 0 {
+            return self.refuse("no transaction precedes it");
+        } else if now.index.read().has_unknown() {
+            return self.refuse("its log has entries that need a newer Maniac");
+        }
+        let mut tags = Vec::from_iter(base.index.read().tags().map(|tag| (tag.name.clone(), tag.branch, tag.version)));
+        let (mut references, mut cursor) = (BTreeMap::new(), *base.cursor.lock());
+        let (mut reader, _) = self.log.reader_at(base.log_reader.segment(cursor.segment).first, 0)?;
+        cursor.segment = 0;
+        for last in first.0..head.0 {
+            let entry = reader.read(Version(last), &mut cursor)?;
+            let (header, corrupt) = (entry.header, |defect: Defect| defect.at(self.log.path(), 0));
+            if entry.bulk_checkpoint().is_some_and(|checkpoint| checkpoint < first) {
+                return self
+                    .refuse(format!("a large transaction was being committed. Name version {}", header.version));
+            }
+            if let Some((branch, at)) = referenced_by(&entry).map_err(corrupt)?.filter(|(_, at)| *at < first) {
+                references.insert((branch, at), header.version);
+                if header.kind == Some(EntryKind::Tagged) {
+                    let note = TagNote::decode(&entry.note().map_err(corrupt)?);
+                    tags.extend(note.map(|note| (note.name, branch, at)));
+                }
+            }
+            cursor.offset += header.length;
+            // A reader keeps all its segments open.
+            if cursor.segment > 0 {
+                (reader, cursor) = self.log.reader_at(reader.segment(cursor.segment).first, cursor.offset)?;
+            }
+        }
+        let (then, now) = (base.index.read(), now.index.read());
+        let is_old = |branch, at| branch != BranchId::MAIN || at < then.version_at(branch, first);
+        let mut holders = BTreeSet::new();
+        for (name, _, at) in tags.into_iter().filter(|(_, branch, at)| is_old(*branch, *at)) {
+            holders.insert(Holder {
+                kind: "tag",
+                is_dropped: now.tag(&name).is_none_or(|tag| tag.version != at),
+                name,
+            });
+        }
+        for id in (1..now.next_branch().0).map(BranchId) {
+            let state = now.branch_or_dropped(id).expect("branches have numbers in order");
+            let (main, fork) = *now.lineage(id, head).last().expect("a lineage has a branch");
+            if is_old(main, fork) && then.branch_or_dropped(id).is_none_or(|then| !then.dropped) {
+                holders.insert(Holder { kind: "branch", name: state.name.clone(), is_dropped: state.dropped });
+            }
+        }
+        Ok(ErasurePlan { time_ms: then.last_time_ms(), holders, references })
+    }
+
+    /// Erases the local history. If the store has a bucket, the caller must hold the upload lock,
+    /// and must have uploaded the whole segment of the oldest kept version.
+    ///
+    /// # Errors
+    /// As for [`Eraser::plan`], or `Interrupted`. After any failure, all versions that were to be
+    /// kept are intact, and another call completes the erasure.
+    pub fn erase(&self, should_continue: &dyn Fn() -> bool) -> Result<ErasurePlan, StoreError> {
+        self.plan()?;
+        let (disk, settings) = (&**self.log.disk(), Settings::new(self.store));
+        // A compression holds a copy of its segment.
+        let compression = LockFile::open(disk, self.log.path())?;
+        compression.lock(LockName::Compress)?;
+        let plan = with_checkpoint_lock(self.log, || {
+            reload_keys(self.log)?;
+            restore_catalog(self.log)?;
+            self.log.end_segment(0)?;
+            settings.append_noop()?;
+            let head = self.epochs.last_complete_version()?;
+            self.log.durable_to(head, self.log.truncations())?;
+            let plan = self.plan()?;
+            self.replace_checkpoints(&plan, head, should_continue)?;
+            self.epochs.switch_to_newest()?;
+            if !Pruner::new(self.epochs, self.store.limits()).prune_before(self.first)? {
+                return self.refuse("a new branch or tag refers to an older version. Erase again");
+            }
+            self.epochs.clear_past();
+            self.remove_temporary_segments().map(|()| plan)
+        })?;
+        compression.unlock(LockName::Compress);
+        // A new segment makes the other processes look for a checkpoint, and close the old files.
+        self.log.end_segment(0)?;
+        settings.append_noop()?;
+        // Background compression does not look before the newest compressed segment.
+        if let [first, second, ..] = self.log.list()?[..]
+            && let Some(next) = SegmentInfo::read(disk, self.log.path(), second)?.filter(|next| next.is_compressed)
+        {
+            compress(&self.log.compressor(), ClosedSegment { first, closed_ms: next.created_ms }, should_continue)?;
+        }
+        Ok(plan)
+    }
+
+    /// Returns a private epoch that ends at `version`.
+    fn epoch_to(&self, version: Version) -> Result<Arc<Epoch>, StoreError> {
+        let epoch = match newest_checkpoint(self.log, version, &|_| true)? {
+            Some((epoch, _)) => epoch,
+            None if self.log.start()? == Version(0) => Epoch::from_log_start(self.log)?,
+            None => {
+                let oldest = catalog::list(&**self.log.disk(), self.log.path())?.first().copied().unwrap_or_default();
+                return self.refuse(format!("the local history starts at version {oldest}. Name that or a later one"));
+            }
+        };
+        epoch.read_to(version)?;
+        Ok(Arc::new(epoch))
+    }
+
+    /// Makes checkpoints at both ends of the kept history, and moves all of its checkpoints to new
+    /// packs.
+    fn replace_checkpoints(
+        &self,
+        plan: &ErasurePlan,
+        head: Version,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<(), StoreError> {
+        let (disk, path, id) = (self.log.disk(), self.log.path(), self.store.id());
+        let (base, newest) = (self.epoch_to(self.first)?, self.epoch_to(head)?);
+        let mut kept = BTreeMap::from_iter(Manifest::read_all(self.log)?.into_iter().map(|at| (at.version, at)));
+        kept.retain(|version, _| *version >= base.index.read().start());
+        let numbers = BTreeSet::from_iter(kept.values().flat_map(|at| at.packs.iter().copied()));
+        let old = Packs::new(disk.clone(), pack_directory(self.log), id.0, self.store.page_size(), numbers)
+            .with_keys(self.log.shared_keys());
+        self.check_space(&old)?;
+        kept.retain(|version, _| *version >= self.first);
+        create_directories(self.log)?;
+        let scratch = next_pack(self.log, newest.index.read().last_pack())?;
+        // A dictionary and the two new checkpoints may need a pack each.
+        let last_pack = scratch + kept.len() as u32 + 3;
+        check_pack_number(last_pack, old.directory())?;
+        let mut unreferenced = UnreferencedPacks { log: self.log, numbers: (scratch..=last_pack).collect() };
+
+        let compression = effective_compression(self.log, &newest.index.read());
+        let mut writer = Writer::begin(&old, scratch, compression, 0)?;
+        for (version, epoch) in [(self.first, &base), (head, &newest)] {
+            if let Entry::Vacant(vacant) = kept.entry(version) {
+                vacant.insert(Checkpointer::new(self.store).draft(epoch, &mut writer)?);
+            }
+        }
+        self.pin_references(plan, &mut kept, &mut writer)?;
+        writer.finish()?;
+        let old = old.with(old.numbers().chain([scratch]));
+
+        let (new, dictionary, number) = with_dictionary(self.store, &newest, head, &old.with([]), scratch + 1)?;
+        let (main, page_size) = ((Root::EMPTY, Root::EMPTY), self.store.page_size() as usize);
+        let mut repacker = Repacker { old: &old, new, page_size, compression, dictionary, main, should_continue };
+        for (manifest, number) in kept.values_mut().zip(number..) {
+            repacker.repack(manifest, number)?;
+            manifest.last_pack = last_pack;
+        }
+        self.split_segment(&base, &mut kept)?;
+        unreferenced.numbers.truncate(1);
+        // The newest comes first, so that no base is followed by a checkpoint in the old segment.
+        for manifest in kept.values().rev() {
+            manifest.write(&**disk, path, id, self.log.data_keys())?;
+            catalog::copy(&**disk, path, manifest.version)?;
+        }
+        Ok(())
+    }
+
+    fn check_space(&self, packs: &Packs) -> Result<(), StoreError> {
+        let copied = packs.numbers().map(|number| packs.length(number)).sum::<Result<u64, _>>()?;
+        let needed = copied + 2 * Checkpointer::new(self.store).pending_bytes()?;
+        if needed > maintenance_budget(self.log, Settings::new(self.store).size_limits()?)? {
+            return self.refuse(format!("the disk has no room for a copy of {} MB", needed.div_ceil(1_000_000)));
+        }
+        Ok(())
+    }
+
+    /// Adds each erased version that a kept entry builds on to the checkpoints before that entry.
+    fn pin_references(
+        &self,
+        plan: &ErasurePlan,
+        kept: &mut BTreeMap<Version, Manifest>,
+        writer: &mut Writer,
+    ) -> Result<(), StoreError> {
+        for (&(branch, at), &entry) in &plan.references {
+            let epoch = self.epochs.containing(&self.epochs.current(), Version(entry.0 - 1))?;
+            let snapshot = match Snapshot::from_epoch(self.store, &epoch, branch, at) {
+                Err(StoreError::HistoryPruned { .. }) => continue,
+                snapshot => snapshot?,
+            };
+            let all = Vec::from_iter((1..=snapshot.page_count()).map(PageNo));
+            let root = write_pages(&snapshot, &kept[&self.first].branches[0].root, &all, writer)?;
+            let lineage = epoch.index.read().lineage(branch, at);
+            for (_, manifest) in kept.range_mut(..entry) {
+                let known = lineage.iter().find(|(id, _)| (id.0 as usize) < manifest.branches.len());
+                let (branch, at) = *known.expect("main is there from the start");
+                if !manifest.pins.iter().any(|pin| (pin.branch, pin.at) == (branch, at)) {
+                    manifest.pins.push(Pin { branch, at, version: snapshot.version(), root });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a segment start with the first kept entry, and points the checkpoints to it. Until the
+    /// old segment is removed, both lead to the same successor.
+    fn split_segment(&self, base: &Epoch, kept: &mut BTreeMap<Version, Manifest>) -> Result<(), StoreError> {
+        let (start, mut cursor) = (self.first.next(), *base.cursor.lock());
+        let mut point = |version, segment, offset| {
+            kept.entry(version).and_modify(|manifest| (manifest.segment, manifest.offset) = (segment, offset));
+        };
+        point(self.first, start, HEADER);
+        base.log_reader.read(self.first, &mut cursor)?;
+        let (disk, old) = (&**self.log.disk(), base.log_reader.segment(cursor.segment));
+        if old.first == start {
+            return Ok(());
+        }
+        let (path, shipping) = (segment_path(self.log.path(), start), self.log.shipping());
+        let bytes = shipping.excerpt(old.first, cursor.offset..old.file_length()?)?;
+        replace_whole(disk, &path, |file| file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()))
+            .and_then(|_| disk.sync_directory(&self.log.path().join("log")))
+            .map_err(StoreError::io(&path, "write"))?;
+        let (new, mut offset) = (shipping.segment(start)?, HEADER);
+        while offset < bytes.len() as u64 {
+            let entry = new.entry(offset)?;
+            entry.check_all().map_err(|defect| defect.at(&path, offset))?;
+            offset += entry.header.length;
+            point(entry.header.version, start, offset);
+        }
+        Ok(())
+    }
+
+    /// Removes what a killed compression or erasure has left. A writer may be using
+    /// `segment-*.new`.
+    fn remove_temporary_segments(&self) -> Result<(), StoreError> {
+        let (disk, directory) = (&**self.log.disk(), self.log.path().join("log"));
+        for name in catalog::names_in(disk, &directory)? {
+            if name.to_str().is_some_and(|name| name.ends_with(".new") && !name.starts_with("segment-")) {
+                let path = directory.join(name);
+                disk.remove(&path).map_err(StoreError::io(&path, "remove"))?;
+            }
+        }
+        let sync = |path: std::path::PathBuf| disk.sync_directory(&path).map_err(StoreError::io(&path, "fsync"));
+        [directory, pack_directory(self.log)].into_iter().try_for_each(sync)
+    }
+}

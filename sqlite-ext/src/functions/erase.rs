@@ -1,0 +1,127 @@
+//! Implements `maniac_erase`, and lists the places that may still hold erased data.
+
+use std::sync::Arc;
+
+use maniac_base::{BranchId, PageNo, PageSource, Version};
+use maniac_store::{Holder, Store, StoreError, VersionRef};
+use rusqlite::Result;
+use rusqlite::functions::Context;
+use rusqlite::types::ValueRef;
+use serde_json::{Value, json};
+
+use super::caller::{connection, flag, should_continue, version_ref, with_store};
+use super::drill::remove_abandoned_copy;
+use crate::errors::{VfsError, VfsResult, invalid_call};
+
+/// The offset of the number of free pages in SQLite's header.
+const FREELIST_COUNT: usize = 36;
+
+pub fn erase(context: &Context<'_>) -> Result<String> {
+    let dry_run = flag(context, 1, "dry run", "the second argument of maniac_erase can only be 'dry run'")?;
+    // NULL is an error, because a failed lookup must not erase everything.
+    let before = match context.get_raw(0) {
+        ValueRef::Text(b"all history") => None,
+        value => Some(
+            version_ref(value)
+                .ok_or_else(|| invalid_call("maniac_erase needs a version, a time, a tag or 'all history'"))??,
+        ),
+    };
+    if !connection(context)?.is_autocommit() {
+        return Err(invalid_call("maniac_erase cannot run inside a transaction"));
+    }
+    let should_continue = should_continue(context)?;
+    with_store(context, |database| {
+        let store = database.store();
+        let first = match before {
+            None => store.refresh()?,
+            Some(VersionRef::Version(version)) => version,
+            Some(other) => store.refs().resolve(database.branch(), other)?,
+        };
+        let (plan, aside) = maniac_remote::erase(store, first, dry_run, &should_continue)?;
+        let mut remaining = Vec::from_iter(plan.holders.iter().map(holder));
+        remaining.extend(
+            aside
+                .iter()
+                .map(|url| item("history set aside", url, "delete this folder if you need none of its commits")),
+        );
+        if !dry_run && !remove_abandoned_copy(store)? {
+            remaining.push(item("verification", "running", "its copy is removed when it ends"));
+        }
+        remaining.extend(in_store(store, first)?);
+        remaining.extend(elsewhere(store)?);
+        let bucket = store.upload_state().remote()?.map(|remote| remote.url);
+        Ok(json!({"before": first.0, "erased": !dry_run, "bucket": bucket, "remaining": remaining}).to_string())
+    })
+}
+
+fn item(kind: &str, name: &str, remedy: &str) -> Value {
+    json!({"kind": kind, "name": name, "remedy": remedy})
+}
+
+fn holder(holder: &Holder) -> Value {
+    let remedy = match holder.is_dropped {
+        true => "it is dropped, but kept versions include it: erase all history",
+        false => "drop it, and then erase all history",
+    };
+    item(holder.kind, &holder.name, remedy)
+}
+
+fn in_store(store: &Arc<Store>, first: Version) -> VfsResult<Vec<Value>> {
+    let (snapshot, mut count, mut found) = (store.snapshot(BranchId::MAIN, first)?, [0; 4], Vec::new());
+    if snapshot.page_count() > 0 {
+        snapshot
+            .read(PageNo(1), FREELIST_COUNT, &mut count)
+            .map_err(|error| VfsError::new(maniac_base::Kind::Corrupt, error.to_string()))?;
+    }
+    let remedy = "unless the rows were deleted with secure_delete on, run VACUUM, and then erase all history";
+    found.push(item(
+        "free space",
+        &format!("{} free pages, and the gaps in other pages", u32::from_be_bytes(count)),
+        remedy,
+    ));
+    if let Some(file) = store.followed_file().path()? {
+        for (suffix, remedy) in
+            [("-wal", "run PRAGMA wal_checkpoint(TRUNCATE)"), ("-journal", "use journal_mode = DELETE")]
+        {
+            let path = format!("{}{suffix}", file.display());
+            if store.disk().stat(path.as_ref()).is_ok_and(|stat| stat.length > 0) {
+                found.push(item("journal", &path, remedy));
+            }
+        }
+    }
+    let log = store.path().join("log");
+    for path in store.disk().list(&log).map_err(StoreError::io(&log, "list"))?.iter().map(|name| log.join(name)) {
+        if path.extension().is_some_and(|extension| extension == "new") {
+            found.push(item("unfinished write", &path.to_string_lossy(), "delete it while the store is closed"));
+        }
+    }
+    Ok(found)
+}
+
+/// Lists the copies that the store cannot examine. Most of them are not registered with it.
+fn elsewhere(store: &Store) -> VfsResult<Vec<Value>> {
+    let mut found = Vec::new();
+    match (store.upload_state().remote()?, store.upload_state().last_url()?) {
+        (Some(remote), _) if remote.url.starts_with("file:") => (),
+        (Some(remote), _) => found.push(item(
+            "object versions",
+            &remote.url,
+            "if the bucket has versioning or soft deletion, purge its old versions and unfinished uploads",
+        )),
+        (None, Some(url)) => found.push(item("former bucket", &url, "delete it")),
+        (None, None) => (),
+    }
+    if store.disk().stat(&store.path().join("SYNC")).is_ok() {
+        found.push(item("origin", "see maniac_origin", "it has every pushed commit: replace it with a new origin"));
+    }
+    found.extend([
+        item("mirrors", "if any", "create DuckDB files again, and expire the snapshots of lakes"),
+        item(
+            "clones and copies",
+            "if any",
+            "erase or delete clones, backups, exports, restored stores and other users' caches",
+        ),
+        item("published events", "if any", "delete them at their destination"),
+    ]);
+    Ok(found)
+}
