@@ -59,14 +59,15 @@ def undo(db, file, sql):
     """Returns the milliseconds of a statement, of the command that undoes it, and of its lock."""
     original, cursor = timed(db.execute, sql)
     version = head(file)
-    db.execute("INSERT INTO t VALUES (NULL, 1, 0, 'later')")
+    for _ in range(10):
+        db.execute("INSERT INTO t VALUES (NULL, 1, 0, 'later')")
     command, summary = timed(maniac, "revert", file, version, "--apply", "--yes")
     assert summary["rows"] == cursor.rowcount
     return original, command, summary["locked_ms"]
 
 
 def main():
-    print("## Undo in a followed file\n\nThe statement changes 100 random rows of a table with a foreign key. Times are medians.\n")
+    print("## Undo in a followed file\n\nThe statement changes 100 random rows of a table with a foreign key, and 10 commits follow.\nTimes are medians.\n")
     print("| statement | file, MB | statement, ms | command, ms | command / that at 20 MB | write lock, ms | 2 x statement + 10, ms |\n|---|---|---|---|---|---|---|")
     smallest = {}
     for size in 20, 2000 // SCALE:

@@ -108,14 +108,15 @@ fn plan_from(
     theirs: &Snapshot,
     MergeOptions { policy, renames, theirs_first, has_their_order, renumber, scope }: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
-    let (mut their_changes, mut has_schema_changes) = scan::changes(base, theirs)?;
+    let changes = if scope.is_some() { scan::recent_changes } else { scan::changes };
+    let (mut their_changes, mut has_schema_changes) = changes(base, theirs)?;
     let mut plan = MergePlan { by_hidden_rowid: their_changes.sibling(), ..MergePlan::default() };
     let settings = settings::Sides::read(base, ours, theirs)?;
     if their_changes.rows() == 0 && !has_schema_changes && !settings.changed_there() {
         return Ok(plan);
     }
     plan.source_changed = true;
-    let (mut our_changes, _) = scan::changes(base, ours)?;
+    let (mut our_changes, _) = changes(base, ours)?;
     let mut schemas = Schemas { base: schema_of(base)?, ours: schema_of(ours)?, theirs: schema_of(theirs)? };
     let (changed_at_first, is_revert) = (their_changes.tables(), scope.is_some_and(|scope| scope.is_revert));
     let only_table = scope.and_then(|scope| scope.table.as_deref());

@@ -1,12 +1,21 @@
 //! Counts the rows of a table, and reads the changes between snapshots.
 
+use maniac_base::PageSource;
+use maniac_changeset::{Group, invert};
 use maniac_diff::{TableMatch, list_table};
 use maniac_history::{HistoryError, Pieces, difference_in_pieces};
 use maniac_sqlite_format::{Database, FormatError, Table, TreeWalk};
 use maniac_store::Snapshot;
 
 use crate::error::MergeError;
-use crate::spool::Spool;
+use crate::spool::{Spool, each};
+
+/// The most bytes of changesets that are combined in memory.
+const MAX_LOGGED_BYTES: usize = 1 << 20;
+/// Reading a log entry costs about as much as locating this many pages in their b-trees.
+const PAGES_PER_ENTRY: usize = 64;
+/// This many entries are read however small the database is.
+const MIN_ENTRIES: usize = 16;
 
 /// Counts the rows of a table, but no more than `limit`.
 pub fn count_rows(snapshot: &Snapshot, table: &Table, limit: u64) -> Result<u64, HistoryError> {
@@ -26,6 +35,36 @@ pub fn changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeErr
     let ((schema, mut pieces), mut spool) = (difference_in_pieces(from, to)?, Spool::new(to.store()));
     pieces.try_for_each(|piece| spool.extend(&piece?))?;
     Ok((spool, !schema.is_empty()))
+}
+
+/// Like [`changes`], but combines a few small transactions of one branch from the log. A comparison
+/// would read all interior pages of their tables.
+pub fn recent_changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeError> {
+    let net = match from.version() <= to.version() {
+        true => logged(from, to),
+        false => logged(to, from).map(|forward| invert(&forward)).transpose()?,
+    };
+    let Some(net) = net else { return changes(from, to) };
+    let mut spool = Spool::new(to.store());
+    each(&net, |header, change| spool.push(&header, &change))?;
+    Ok((spool, false))
+}
+
+fn logged(older: &Snapshot, newer: &Snapshot) -> Option<Vec<u8>> {
+    let (mut group, mut at, mut bytes) = (Group::new(), older.version(), 0);
+    let branch = Some(newer.branch()).filter(|branch| *branch == older.branch())?;
+    let entries = newer.store().entries(branch, at).ok()?.up_to(newer.version()).transactions();
+    for entry in entries.take(MIN_ENTRIES + newer.page_count() as usize / PAGES_PER_ENTRY) {
+        let entry = entry.ok()?;
+        bytes += entry.changeset.len();
+        let is_whole = !entry.derived && entry.references.is_none() && entry.unreadable.is_empty();
+        if !is_whole || !entry.schema.is_empty() || entry.base > at || bytes > MAX_LOGGED_BYTES {
+            return None;
+        }
+        group.add(&entry.changeset).ok()?;
+        at = entry.version;
+    }
+    (at == newer.version()).then(|| group.finish())
 }
 
 /// Appends the changes of one table. Without an old table, they insert all rows.
