@@ -1,5 +1,6 @@
 """`maniac verify` passes beside a writer, and finds each kind of difference."""
 
+import mmap
 import os
 import pathlib
 import re
@@ -60,10 +61,12 @@ def a_lost_object():
 def a_page_changes_without_a_transaction():
     db = create()
     db.executescript("INSERT INTO t VALUES (1, 'original'); PRAGMA wal_checkpoint(TRUNCATE); CREATE TABLE other(v)")
+    # A write to a page that is already dirty in a mapping changes no time, and causes no event.
+    pages = mmap.mmap(os.open("app.db", os.O_RDWR), 0)
+    pages[-8:] = b"original"
     with Service():
         catch_up()
-        # Closing the file in this process would release SQLite's locks.
-        subprocess.run(["dd", "of=app.db", "bs=1", f"seek={2 * 4096 - 8}", "conv=notrunc", "status=none"], input=b"modified", check=True)
+        pages[-8:] = b"modified"
         assert results("app.db", code=3) == []
     with Service():
         eventually(lambda: "modified" in maniac("sql", "app.db", "SELECT v FROM t"))

@@ -66,8 +66,12 @@ fn restore_and_compare(
     let target = directory.join("store");
     maniac_remote::restore(url, options, &target, Some(&VersionRef::Version(version)), report).map_err(|error| {
         match VfsError::from(error) {
-            error if error.kind == Kind::Corrupt => {
-                error.context("the restore has failed; try SELECT maniac_remote_verify()")
+            error if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
+                let message = format!(
+                    "the restore has failed: {}. SELECT maniac_remote_verify() repairs a bucket",
+                    error.message
+                );
+                VfsError::new(Kind::Corrupt, message)
             }
             error => error.context("the restore has failed"),
         }
