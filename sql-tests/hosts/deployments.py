@@ -217,6 +217,58 @@ def a_file_goes_back_in_time():
     assert (restored(), restored(URL, "--at", 2)) == ({"good"} | commits, {"good", "mistake"})
 
 
+def a_stale_disk_goes_back_in_time():
+    first = Instance().started().signal(SIGTERM).exits(0)
+    version = maniac_json("log", first.disk.file)[0]["version"]
+    Instance().started().signal(SIGTERM).exits(0)
+    first.disk.file.unlink()
+    maniac("restore", URL, first.disk.file, "--at", version)
+    again = Instance(disk=first.disk).started().logs("If the file is stale").signal(SIGTERM).exits(0)
+    assert restored() == first.commits() | again.commits()
+
+
+def a_link_to_a_new_volume():
+    first, disk = Instance().started().signal(SIGTERM).exits(0), Disk()
+    disk.file.symlink_to("../volume.db")
+    second = Instance(disk=disk).started().signal(SIGTERM).exits(0)
+    assert disk.file.is_symlink() and restored() == first.commits() | second.commits()
+
+
+def lost_objects():
+    insert((disk := Disk()).file, large := os.urandom(200_000))
+    owner = Instance(disk=disk).started()
+    eventually(lambda: aside("current"))
+    Instance(command=[MANIAC, "run", "app.db", "--remote", URL, "--handover", "--", "absent"]).exits(4)
+    shutil.rmtree("backups/app/log")
+    Instance("--handover").exits(1)
+    commit(owner).signal(SIGTERM).exits(0)
+    Instance(disk=disk).started().logs("were uploaded again").signal(SIGTERM).exits(0)
+    assert large in restored()
+    shutil.rmtree("backups/app/index")
+    assert Instance(disk=disk).started().signal(SIGTERM).exits(0).commits() | {large} < restored()
+
+
+def a_paused_owner_keeps_its_application():
+    def set_min_free(size):
+        maniac("sql", f"{owner.disk.file}.maniac", f"SELECT maniac_retain(NULL, NULL, '{size}')")
+
+    owner = Instance().started()
+    set_min_free("900 TB")
+    commits = commit(commit(owner)).logs("paused").signal(SIGTERM).exits(1).commits()
+    owner = Instance(disk=owner.disk)
+    owner.until(owner.commits).logs("paused")
+    successor = Instance("--handover")
+    commit(owner.logs("would miss commits"))
+    set_min_free("1 MB")
+    assert commits | owner.exits(0).commits() | successor.started().signal(SIGTERM).exits(0).commits() == restored()
+
+
+def a_kill_ends_the_process_group():
+    instance = Instance(command=[MANIAC, "run", "app.db", "--remote", URL, "--", "sh", "-c", "sleep 600 & echo $!; wait"])
+    (grandchild,) = instance.until(instance.commits).logs("retrying").signal(SIGKILL).commits()
+    eventually(lambda: not os.path.exists(f"/proc/{grandchild}/exe"))
+
+
 def a_store_goes_back_in_time():
     maniac("sql", "a.maniac", "--create", "CREATE TABLE t AS SELECT 'good' v, randomblob(2e6) b; INSERT INTO t VALUES ('mistake', 0)")
     maniac("backup", "a.maniac", URL)

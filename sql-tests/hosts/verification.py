@@ -52,7 +52,6 @@ def a_lost_object():
         if path.is_file() and path.stat().st_size > 20_000:
             path.unlink()
     assert results("app.db", code=3) == []
-    maniac("sql", STORE, "SELECT maniac_remote_verify()")
     assert results("app.db")[1] == ("bucket", "equal")
     maniac("sql", "alone.maniac", "--create", "CREATE TABLE t(v)")
     assert results("alone.maniac", code=4) == []

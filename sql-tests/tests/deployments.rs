@@ -34,3 +34,18 @@ fn abandoned_history_is_kept() {
 fn the_recipes_run_in_a_namespace() {
     run_cases("deployments.py", &["recipes"]);
 }
+
+#[test]
+fn the_application_gets_the_intended_file() {
+    run_cases("deployments.py", &["a_stale_disk_goes_back_in_time", "a_link_to_a_new_volume"]);
+}
+
+#[test]
+fn a_handover_needs_a_complete_bucket() {
+    run_cases("deployments.py", &["lost_objects", "a_paused_owner_keeps_its_application"]);
+}
+
+#[test]
+fn no_application_outlives_its_backup() {
+    run_cases("deployments.py", &["a_kill_ends_the_process_group"]);
+}

@@ -1,17 +1,21 @@
 //! The child process of `maniac run`.
 
+use std::env;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{self, Child, Command, ExitStatus};
+use std::path::Path;
+use std::process::{self, Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
+use maniac_base::Kind;
 use maniac_disk::os::end_with_parent;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, test_kill_process_group, wait};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH};
 
-use crate::failure::{Result, at_path};
+use crate::failure::{Failure, Result, at_path};
 use crate::signals;
 
 const SIGNALS: [i32; 8] = [SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH];
@@ -24,6 +28,41 @@ const LEFTOVER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Application {
     child: Child,
     signals: Receiver<i32>,
+    _watchdog: Option<Watchdog>,
+}
+
+/// A shell that kills the application if this process dies. The kernel's own signal reaches neither
+/// the rest of the process group nor a child that has changed its user.
+struct Watchdog(Child);
+
+impl Watchdog {
+    /// Returns `None` without a shell. Such a container ends all its processes together anyway.
+    fn start(application: &Child) -> Option<Watchdog> {
+        let script = format!("read _; kill -9 -{0} || kill -9 {0}", application.id());
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", &script]).process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        shell.spawn().ok().map(Watchdog)
+    }
+}
+
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        // This fails if the shell has ended.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// Fails if the application could not be started.
+pub fn check_program(program: &Path) -> Result {
+    let is_executable = |path: &Path| path.metadata().is_ok_and(|file| file.is_file() && file.mode() & 0o111 != 0);
+    let exists = match program.components().count() {
+        1 => {
+            env::var_os("PATH").is_none_or(|all| env::split_paths(&all).any(|path| is_executable(&path.join(program))))
+        }
+        _ => is_executable(program),
+    };
+    let message = format!("{} is not an executable program: check its path and its mode", program.display());
+    if exists { Ok(()) } else { Err(Failure::new(Kind::NotFound, message)) }
 }
 
 impl Application {
@@ -38,7 +77,8 @@ impl Application {
             command.process_group(0);
         }
         let child = end_with_parent(command.args(&words[1..])).spawn().map_err(at_path(words[0].as_ref()))?;
-        Ok(Application { child, signals })
+        let watchdog = (process::id() != 1).then(|| Watchdog::start(&child)).flatten();
+        Ok(Application { child, signals, _watchdog: watchdog })
     }
 
     /// Forwards signals for a moment. Returns true if the application has exited.
@@ -85,7 +125,7 @@ pub fn run_as_init() -> Result<Option<u8>> {
     if process::id() != 1 {
         return Ok(None);
     }
-    let words: Vec<_> = [std::env::current_exe()?.into()].into_iter().chain(std::env::args_os().skip(1)).collect();
+    let words: Vec<_> = [env::current_exe()?.into()].into_iter().chain(env::args_os().skip(1)).collect();
     let command = Application::start(&words)?;
     loop {
         match wait(WaitOptions::NOHANG).map_err(io::Error::from)? {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use maniac_base::{Kind, duration, size};
 use serde::Deserialize;
 
-use crate::context::{Context, Session, is_url, read_key};
+use crate::context::{Context, Session, is_url, link_target, read_key};
 use crate::failure::{Failure, Result, at_path};
 use crate::file_pattern::FilePattern;
 use crate::mirror::{self, MirrorSettings};
@@ -137,7 +137,7 @@ fn resolve_database(
             FilePattern::parse(directory, file).map_err(|error| format!("has an invalid `file`: {error}"))?;
     }
     for relative in [&mut service.file, &mut service.store, &mut service.keyfile].into_iter().flatten() {
-        *relative = directory.join(&*relative);
+        *relative = link_target(directory.join(&*relative));
     }
     for (_, pem) in service.cluster.iter_mut().flatten().filter(|(name, _)| name.starts_with("tls_")) {
         *pem = pem.as_str().map_or(pem.clone(), |relative| directory.join(relative).to_string_lossy().into());

@@ -32,6 +32,13 @@ pub fn is_url(text: &str) -> bool {
     text.contains("://")
 }
 
+/// Returns the file that a dangling link will name once it is created, and any other path unchanged.
+pub fn link_target(path: PathBuf) -> PathBuf {
+    const MAX_LINKS: usize = 40;
+    let next = |link: &PathBuf| Some(link.with_file_name("").join(link.read_link().ok().filter(|_| !link.exists())?));
+    std::iter::successors(Some(path), next).take(MAX_LINKS).last().expect("the path itself")
+}
+
 pub fn utf8(path: &Path) -> Result<&str> {
     path.to_str().ok_or_else(|| Failure::new(Kind::Input, format!("the path {} is not UTF-8", path.display())))
 }

@@ -50,6 +50,15 @@ fn parse<T: DeserializeOwned>(value: Value) -> Result<T> {
     serde_json::from_value(value).map_err(|error| Failure::new(Kind::Internal, error))
 }
 
+/// Uploads the objects that the store's bucket has lost, and describes the outcome.
+pub fn repair_bucket(session: &Session) -> String {
+    match session.json("SELECT maniac_remote_verify()", []) {
+        Ok(result) if result["repaired"][0].is_null() => "the bucket's objects are intact".to_owned(),
+        Ok(result) => format!("the lost or corrupt objects {} were uploaded again", result["repaired"]),
+        Err(failure) => format!("the bucket cannot be repaired: {}", failure.message),
+    }
+}
+
 /// A store's claim to a prefix. Dropping it releases the lease, so the store must be closed first.
 pub struct Ownership {
     pub url: String,
@@ -112,10 +121,24 @@ impl Ownership {
         }
         // The previous owner may have uploaded since the comparison.
         self.compared = Some((Value::Null, comparison));
+        let has_uploaded = session.value("SELECT max(version) > 0 FROM maniac_remote", [])? == 1;
         match self.claim(session) {
             Err(failure) if failure.is(Kind::Input) && self.compare(session)? != comparison => self.connect(session),
-            claimed => claimed,
+            claimed => claimed.and_then(|()| if has_uploaded { self.check_objects(session) } else { Ok(()) }),
         }
+    }
+
+    /// Lists the prefix, and repairs it if an object is missing. The status shows a lasting loss.
+    fn check_objects(&self, session: &Session) -> Result {
+        if session.value("SELECT maniac_gc_remote('dry run')", []).is_err_and(|failure| failure.is(Kind::Corrupt)) {
+            self.repair(session);
+        }
+        signals::check()
+    }
+
+    /// Uploads lost objects again, and logs the outcome.
+    pub fn repair(&self, session: &Session) {
+        log(&self.context, "error", &self.url, &repair_bucket(session));
     }
 
     /// Fails if the service has to connect again. `remote` is the row of `maniac_remote`.

@@ -53,33 +53,40 @@ pub fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<V
     let source = Source { context, args };
     let has_store = store.read_dir().map_or(store.exists(), |mut entries| entries.next().is_some());
     let info = |message: &str| log(context, "info", &store.display().to_string(), message);
-    let version = match &args.at {
-        Some(at) => source.restore_version(Some(at), (!has_store).then_some(store)),
-        None if !has_store => source.restore_with_store(store),
-        None => match source.compare(store).map_err(not_empty)?.as_str() {
-            Some("equal") if source.is_drill() => source.restore_version(None, None),
-            Some("equal") => restore_from_store(context, store, &args.target),
-            Some("ahead") => {
-                info("it has commits that the bucket lacks, so the file is restored from it");
-                restore_from_store(context, store, &args.target)
-            }
-            Some("behind") if follower_state(context, store)?.is_none_or(|state| state == "stopped") => {
-                info("the bucket has all its commits and newer ones, so it is replaced");
-                source.restore_with_store(store)
-            }
-            Some("behind") => {
-                let message = format!("{} is older than the bucket, and in use: stop its follower", store.display());
-                Err(Failure::new(Kind::Busy, message))
-            }
-            _ => {
-                let (store, url, file) = (store.display(), &args.source, args.target.display());
-                let message = format!(
-                    "{store} has commits that {url} lacks, and does not continue that history. To restore from the \
+    let comparison = match has_store.then(|| source.compare(store)).transpose() {
+        // An earlier version may be intact.
+        Err(failure) if args.at.is_some() && failure.is(Kind::Corrupt) => Some("equal".into()),
+        comparison => comparison.map_err(not_empty)?,
+    };
+    let with_new_store = || match &args.at {
+        Some(at) => source.restore_version(Some(at), Some(store)),
+        None => source.restore_with_store(store),
+    };
+    let version = match comparison.as_ref().and_then(Value::as_str) {
+        None => with_new_store(),
+        Some("equal" | "ahead") if args.at.is_some() => source.restore_version(args.at.as_deref(), None),
+        Some("equal") if source.is_drill() => source.restore_version(None, None),
+        Some("equal") => restore_from_store(context, store, &args.target),
+        Some("ahead") => {
+            info("it has commits that the bucket lacks, so the file is restored from it");
+            restore_from_store(context, store, &args.target)
+        }
+        Some("behind") if follower_state(context, store)?.is_none_or(|state| state == "stopped") => {
+            info("the bucket has all its commits and newer ones, so it is replaced");
+            with_new_store()
+        }
+        Some("behind") => {
+            let message = format!("{} is older than the bucket, and in use: stop its follower", store.display());
+            Err(Failure::new(Kind::Busy, message))
+        }
+        _ => {
+            let (store, url, file) = (store.display(), &args.source, args.target.display());
+            let message = format!(
+                "{store} has commits that {url} lacks, and does not continue that history. To restore from the \
                      bucket, move the store away. To restore from the store, run `maniac restore {store} {file}`"
-                );
-                Err(Failure::new(Kind::Exists, message))
-            }
-        },
+            );
+            Err(Failure::new(Kind::Exists, message))
+        }
     }?;
     discard_staging(&args.target, store);
     Ok(version)
@@ -174,7 +181,10 @@ impl Source<'_> {
         let version = file.staging.remove_store().and(version)?;
         match new_store.map(|store| (store, self.stage_newest(store))) {
             Some((store, Ok(staging))) => file.publish_with(&staging, store)?,
-            Some((_, Err(failure))) if failure.is(Kind::Interrupted) => return Err(failure),
+            // Beside an older store, the file would pass for a stale copy.
+            Some((store, Err(failure))) if failure.is(Kind::Interrupted) || store.join("log").exists() => {
+                return Err(failure);
+            }
             Some((store, Err(failure))) => {
                 let message = format!("it was not restored, so the file cannot continue in this prefix: {failure}");
                 log(self.context, "warning", &store.display().to_string(), &message);

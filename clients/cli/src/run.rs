@@ -3,7 +3,7 @@
 use maniac_base::Kind;
 use maniac_disk::threads;
 
-use crate::application::{Application, run_as_init};
+use crate::application::{Application, check_program, run_as_init};
 use crate::args::Run;
 use crate::config::Config;
 use crate::context::{Context, Session};
@@ -11,7 +11,7 @@ use crate::failure::{Failure, FailureKind, Result};
 use crate::ownership::Lease;
 use crate::serve;
 use crate::service::Service;
-use crate::service_log::log;
+use crate::service_log::{ProblemLog, log};
 use crate::stop::Stop;
 use crate::takeover::Takeover;
 
@@ -26,7 +26,8 @@ pub fn run(context: &Context, args: &Run) -> Result<u8> {
     let mut takeovers = takeovers.collect::<Result<Vec<_>>>()?;
     // All instances take their leases in the same order, which prevents a deadlock.
     takeovers.sort_by(|one, other| one.ownership.url.cmp(&other.ownership.url));
-    takeovers.iter().try_for_each(|takeover| takeover.check(&session))?;
+    check_program(args.command[0].as_ref())?;
+    takeovers.iter().try_for_each(|takeover| takeover.check(&session, args.handover))?;
     takeovers.iter().try_for_each(|takeover| takeover.acquire(&session, args.handover))?;
     takeovers.iter().try_for_each(|takeover| takeover.restore(&session))?;
 
@@ -35,13 +36,18 @@ pub fn run(context: &Context, args: &Run) -> Result<u8> {
         let (context, stop) = (context.clone(), stop.clone());
         move || stop.enter(|| serve::run(&context, config))
     })?;
+    let mut refusals = ProblemLog::new(context, "handover".into());
     let mut watch = || -> Result {
-        while !application.poll()? && !services.is_finished() && !is_requested(context, &session, &takeovers)? {}
+        while !application.poll()?
+            && !services.is_finished()
+            && !is_requested(context, &session, &takeovers, &mut refusals)?
+        {}
         Ok(())
     };
     let (watched, code) = (watch(), application.stop());
     stop.request();
     let served = services.join().unwrap_or_else(|_| Err(Failure::new(Kind::Internal, "the services have panicked")));
+    takeovers.iter().for_each(Takeover::warn_if_unused);
     served.and(watched).and(code)
 }
 
@@ -65,11 +71,22 @@ fn config(args: &Run) -> Result<Config> {
 }
 
 /// Returns true if a successor asks for a handover. Fails if a prefix has been lost.
-fn is_requested(context: &Context, session: &Session, takeovers: &[Takeover]) -> Result<bool> {
+fn is_requested(
+    context: &Context,
+    session: &Session,
+    takeovers: &[Takeover],
+    refusals: &mut ProblemLog,
+) -> Result<bool> {
     for Takeover { ownership, .. } in takeovers {
         match ownership.lease(session, "status")? {
             Lease::Held => (),
             Lease::Requested { by } => {
+                let obstacle =
+                    |takeover: &Takeover| takeover.obstacle().unwrap_or_else(|failure| Some(failure.message));
+                if let Some(reason) = takeovers.iter().find_map(obstacle) {
+                    refusals.set(vec![format!("{by} must wait, because it would miss commits: {reason}")]);
+                    continue;
+                }
                 log(context, "info", &ownership.url, &format!("stopping the application for a handover to {by}"));
                 return Ok(true);
             }

@@ -20,7 +20,7 @@ use crate::restore::{rename, restore_and_follow, stage_store, sync_parent};
 use crate::service::Service;
 use crate::service_log::{ProblemLog, log};
 use crate::signals;
-use crate::staging::STORE;
+use crate::staging::{STORE, Staging};
 
 /// This interval adds to the downtime of a handover, and must be shorter than any renewal's.
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(200);
@@ -58,25 +58,70 @@ impl Takeover {
     }
 
     /// Fails if this instance could not use the prefix. It then must not disturb the owner.
-    pub fn check(&self, session: &Session) -> Result {
+    /// Before a handover, that includes a restore, which is kept if it is still current afterwards.
+    pub fn check(&self, session: &Session, is_handover: bool) -> Result {
+        let needs_restore = self.check_local_copy(session)?;
+        if is_handover && needs_restore {
+            self.retry(|| self.stage())?;
+        }
+        session.value("SELECT maniac_key(NULL)", []).map(drop)
+    }
+
+    /// Returns true if the prefix has commits that this disk lacks.
+    fn check_local_copy(&self, session: &Session) -> Result<bool> {
         let (url, given) = (&self.ownership.url, self.key_id(session)?);
         let current = self.retry(|| self.current_history(session))?;
         if self.has_store() {
             let store = self.open()?;
-            let comparison = self.retry(|| self.ownership.compare(&store))?;
-            return if comparison == Comparison::Unrelated { Err(self.unrelated()) } else { Ok(()) };
+            let compare = || self.retry(|| self.ownership.compare(&store));
+            let mut comparison = compare();
+            if comparison.as_ref().is_err_and(|failure| failure.is(Kind::Corrupt)) {
+                self.ownership.repair(&store);
+                comparison = compare();
+            }
+            return match comparison? {
+                Comparison::Unrelated => Err(self.unrelated()),
+                comparison => Ok(matches!(comparison, Comparison::Behind | Comparison::Diverged)),
+            };
         }
         let describe = |id: &Value| id.as_str().map_or("no key".to_owned(), |id| format!("the key {id}"));
         match current {
             Some(_) if self.existing_file().is_some() => Err(self.unrelated()),
-            Some(current) if current["key_id"] != given => {
+            Some(ref current) if current["key_id"] != given => {
                 let (needed, given) = (describe(&current["key_id"]), describe(&given));
                 let message = format!(
                     "{url} was written with {needed}, but this instance has {given}: check --keyfile, MANIAC_KEY and MANIAC_KEYFILE"
                 );
                 Err(Failure::new(Kind::Input, message))
             }
-            _ => Ok(()),
+            _ => Ok(current.is_some()),
+        }
+    }
+
+    fn stage(&self) -> Result<Staging> {
+        let Ownership { url, options, store, .. } = &self.ownership;
+        let options = options.as_deref().and_then(|options| serde_json::from_str(options).ok());
+        stage_store(
+            &self.context,
+            &Restore { source: url.clone(), target: store.clone(), at: None, if_missing: false, options },
+        )
+    }
+
+    /// Returns the reason why a successor would miss this instance's last commits, if there is one.
+    pub fn obstacle(&self) -> Result<Option<String>> {
+        const ERRORS: &str = "SELECT max(last_error) FROM (SELECT last_error FROM maniac_remote UNION ALL \
+                              SELECT last_error FROM maniac_follower WHERE state IN ('paused', 'error'))";
+        if !self.has_store() {
+            return Ok(None);
+        }
+        let store = Session::new(self.context.database(&self.ownership.store).read(None, None)?);
+        Ok(store.value(ERRORS, [])?.as_str().map(str::to_owned))
+    }
+
+    /// Logs a warning if the application has exited without creating its file.
+    pub fn warn_if_unused(&self) {
+        if let Some(file) = self.file.as_ref().filter(|file| !file.exists() && !self.has_store()) {
+            self.log("warning", &format!("nothing was backed up: the application has not created {}", file.display()));
         }
     }
 
@@ -125,15 +170,13 @@ impl Takeover {
         if self.has_store() && !self.is_superseded()? {
             return Ok(());
         }
-        let Ownership { url, options, store, .. } = &self.ownership;
+        let store = &self.ownership.store;
         let is_first = !self.has_store() && self.current_history(session)?.is_none();
         if !self.has_store() && self.existing_file().is_some() {
             return if is_first { Ok(()) } else { Err(self.unrelated()) };
         }
         // The local copy stays until its replacement is complete.
-        let options = options.as_deref().and_then(|options| serde_json::from_str(options).ok());
-        let args = Restore { source: url.clone(), target: store.clone(), at: None, if_missing: false, options };
-        let staging = match stage_store(&self.context, &args) {
+        let staging = match self.stage() {
             Err(failure) if failure.is(Kind::NotFound) && is_first => {
                 self.log("info", "the prefix is empty, so the application starts without a database");
                 return Ok(());
@@ -158,10 +201,24 @@ impl Takeover {
     /// Returns true if the store cannot continue the prefix, and the bucket has all local commits.
     fn is_superseded(&self) -> Result<bool> {
         let store = self.open()?;
-        if let Some(file) = self.existing_file() {
-            store.value("SELECT maniac_follow(?)", [utf8(file)?])?;
+        let before = store.value("SELECT maniac_head()", [])?;
+        let recorded =
+            self.existing_file().map(|file| store.value("SELECT maniac_follow(?)", [utf8(file)?])).transpose();
+        let comparison = self.ownership.compare(&store)?;
+        let continues = matches!(comparison, Comparison::Equal | Comparison::Ahead);
+        let recorded = match recorded {
+            // The application may have enough space, and the follower resumes when it has too.
+            Err(failure) if continues && failure.is(Kind::Full) => None,
+            recorded => recorded?,
+        };
+        if let Some(version) = recorded.filter(|version| continues && *version != before && before != 0) {
+            let message = format!(
+                "the file differs from version {before}, and continues as version {version}. That is expected after a \
+                 crash or a restore. If the file is stale, restore with `--at {before}`"
+            );
+            self.log("warning", &message);
         }
-        match self.ownership.compare(&store)? {
+        match comparison {
             Comparison::Equal | Comparison::Ahead => Ok(false),
             Comparison::Behind => Ok(true),
             Comparison::Unrelated => Err(self.unrelated()),

@@ -8,11 +8,13 @@ use std::path::{Path, PathBuf};
 use maniac_disk::os::process_access;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::context::link_target;
+
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 
 /// Returns the absolute path, with the links resolved in the part that exists.
 pub fn resolved(path: &Path) -> PathBuf {
-    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let path = link_target(std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));
     let resolve = |base: &Path| Some(base.canonicalize().ok()?.iter().chain(path.strip_prefix(base).ok()?).collect());
     path.ancestors().find_map(resolve).unwrap_or(path)
 }

@@ -12,6 +12,7 @@ use crate::failure::{Failure, FailureKind, Result};
 use crate::maintenance::describe;
 use crate::mirror::{self, Mirror, MirrorSettings, literal};
 use crate::output::text;
+use crate::ownership::repair_bucket;
 use crate::service::Service;
 use crate::signals;
 
@@ -98,17 +99,23 @@ impl<'a> Drill<'a> {
     /// Returns true if the store has a bucket.
     fn store(&mut self, context: &Context, store: &Path) -> Result<bool> {
         let session = Session::new(context.locate(store)?.branch("main")?);
-        if !describe(&session, store)?.remote.is_null() {
+        let has_bucket = !describe(&session, store)?.remote.is_null();
+        if has_bucket {
             session.wait_for_upload()?;
         }
-        let result = session.json("SELECT maniac_verify(?)", [self.directory.map(utf8).transpose()?])?;
+        let result = match session.json("SELECT maniac_verify(?)", [self.directory.map(utf8).transpose()?]) {
+            Err(failure) if has_bucket && failure.is(Kind::Corrupt) => {
+                return Err(Failure::new(failure.kind, format!("{}; {}", failure.message, repair_bucket(&session))));
+            }
+            result => result?,
+        };
         for (kind, name) in [("file", &result["file"]), ("bucket", &result["url"])] {
             let row = vec![json!(kind), name.clone(), result["version"].clone(), json!("equal")];
             self.rows.extend(name.is_string().then_some(row));
         }
         match describe(&session, store)?.follower["corruption"].as_str() {
             Some(corruption) => Err(Failure::new(FailureKind::Problem, corruption)),
-            None => Ok(result["url"].is_string()),
+            None => Ok(has_bucket),
         }
     }
 
