@@ -101,7 +101,7 @@ fn verify_view(applier: &mut Applier, name: String) -> Result<Option<Verified>> 
         return Ok(None);
     }
     let Connection { session, target, .. } = applier.connection();
-    let counts = target.columns(session, &name).map(|_| view.compare(session, target)).transpose()?;
+    let counts = target.describe(session, &name).ok().map(|_| view.compare(session, target)).transpose()?;
     let is_equal = matches!(counts, Some([_, 0, 0]));
     if !is_equal {
         applier.context().state.views.request_rebuild(&name);

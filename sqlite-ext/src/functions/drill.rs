@@ -67,10 +67,7 @@ fn restore_and_compare(
     maniac_remote::restore(url, options, &target, Some(&VersionRef::Version(version)), report).map_err(|error| {
         match VfsError::from(error) {
             error if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                let message = format!(
-                    "the restore has failed: {}. SELECT maniac_remote_verify() repairs a bucket",
-                    error.message
-                );
+                let message = format!("the restore has failed: {}", error.message);
                 VfsError::new(Kind::Corrupt, message)
             }
             error => error.context("the restore has failed"),
