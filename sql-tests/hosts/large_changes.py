@@ -106,6 +106,13 @@ def encrypted_merges_spill_their_changes():
     merges_spill_their_changes("&keyfile=key")
 
 
+def a_chain_of_unique_values_is_linear():
+    db = new_store(f"CREATE TABLE t(id INTEGER PRIMARY KEY, u UNIQUE); {numbers(500)} INSERT INTO t SELECT n, n FROM s; UPDATE t SET u = u - 1")
+    db.set_trace_callback((statements := []).append)
+    db.execute("SELECT maniac_revert(maniac_head())").fetchall()
+    assert 500 < len(statements) < 20 * 500 and value(db, "SELECT sum(u = id) FROM t") == 500
+
+
 def write_vector(db, offset):
     with db.blobopen("chunks", "vectors", 1) as blob:
         blob.seek(offset)

@@ -13,6 +13,11 @@ fn large_values_are_read_only_where_needed() {
 }
 
 #[test]
+fn shifted_unique_values_are_reverted_in_few_passes() {
+    run_cases("large_changes.py", &["a_chain_of_unique_values_is_linear"]);
+}
+
+#[test]
 fn large_merges_and_reverts_use_spill_files() {
     run_cases("large_changes.py", &["merges_spill_their_changes", "encrypted_merges_spill_their_changes"]);
 }

@@ -17,6 +17,10 @@ use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::error::Result;
 use crate::spool::Spool;
 
+/// If each row waits for the unique value of the next, a pass applies only one. After this many
+/// passes, the rows are tried together, and then in alternating directions.
+const SLOW_PASSES: u32 = 4;
+
 pub struct Engine<'c> {
     statements: Statements<'c>,
     schema: &'c str,
@@ -199,32 +203,21 @@ impl<'c> Engine<'c> {
     /// Retries the changes that violated a constraint: one at a time while that makes progress,
     /// then all together. Those that still fail become conflicts.
     fn retry_deferred(&mut self) -> rusqlite::Result<()> {
-        loop {
+        for pass in 1.. {
             let waiting = std::mem::take(&mut self.deferred);
-            let before = waiting.len();
             for step in waiting.iter().map(Deferred::step) {
                 self.write_or_defer(step)?;
             }
-            if self.deferred.is_empty() {
+            let is_stuck = self.deferred.len() == waiting.len();
+            if self.deferred.is_empty() || (is_stuck || pass == SLOW_PASSES) && self.write_together()? {
                 return Ok(());
-            }
-            if self.deferred.len() == before {
+            } else if is_stuck {
                 break;
+            } else if pass >= SLOW_PASSES {
+                self.deferred.reverse();
             }
         }
-        let deferred = std::mem::take(&mut self.deferred);
         let db = self.statements.db;
-        db.execute_batch("SAVEPOINT maniac_settle")?;
-        let steps = Vec::from_iter(deferred.iter().map(Deferred::step));
-        let together = self.together(&steps);
-        let refused = together.as_ref().is_err_and(is_constraint);
-        if together.is_err() {
-            db.execute_batch("ROLLBACK TO maniac_settle")?;
-        }
-        db.execute_batch("RELEASE maniac_settle")?;
-        if !refused {
-            return together;
-        }
         if !self.our_unique_indexes.is_empty() {
             for index in std::mem::take(&mut self.our_unique_indexes) {
                 db.execute_batch(&format!(
@@ -233,10 +226,9 @@ impl<'c> Engine<'c> {
                     quote_identifier(index)
                 ))?;
             }
-            self.deferred = deferred;
             return self.retry_deferred();
         }
-        for step in steps {
+        for step in std::mem::take(&mut self.deferred).iter().map(Deferred::step) {
             let current = step.table.current(&mut self.statements, step.change.keyed())?.filter(|_| !step.appends);
             let resolution = match self.policy {
                 Policy::Abort => Resolution::Aborted,
@@ -253,6 +245,19 @@ impl<'c> Engine<'c> {
             self.report(&step, Kind::Constraint, current.as_deref(), resolution);
         }
         Ok(())
+    }
+
+    /// Applies all deferred changes at once. Returns false, and keeps them, if a constraint fails.
+    fn write_together(&mut self) -> rusqlite::Result<bool> {
+        let (db, deferred) = (self.statements.db, std::mem::take(&mut self.deferred));
+        db.execute_batch("SAVEPOINT maniac_settle")?;
+        let together = self.together(&Vec::from_iter(deferred.iter().map(Deferred::step)));
+        if together.is_err() {
+            db.execute_batch("ROLLBACK TO maniac_settle")?;
+            self.deferred = deferred;
+        }
+        db.execute_batch("RELEASE maniac_settle")?;
+        together.map(|()| true).or_else(|error| if is_constraint(&error) { Ok(false) } else { Err(error) })
     }
 
     /// Restores the row that an insert was to replace, unless another row has since taken its
