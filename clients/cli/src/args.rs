@@ -45,7 +45,7 @@ pub enum Command {
     /// Restore a file if necessary, and follow and upload it while an application runs
     #[command(after_help = examples(&["run app.db --remote s3://backups/app -- ./server", "run maniac.toml --handover -- ./server"]))]
     Run(Run),
-    /// Follow files, upload stores and run cluster nodes as a TOML file says, until interrupted
+    /// Run the followers, uploads, mirrors, publishers and nodes of a TOML file, until interrupted
     #[command(after_help = examples(&["serve /etc/maniac.toml", "serve maniac.toml --check"]))]
     Serve(Serve),
     /// Copy a plain SQLite file into a store, which is created if necessary
