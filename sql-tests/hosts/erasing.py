@@ -238,6 +238,17 @@ def history_in_the_bucket(*key):
     assert not list(pathlib.Path().glob("**/download"))
 
 
+def history_before_a_restore():
+    sql("CREATE TABLE t AS SELECT 'old' AS v; DELETE FROM t", "--create")
+    maniac("backup", STORE, URL)
+    # A large transaction gives the bucket a checkpoint, at which a restored store begins.
+    sql("SELECT maniac_compress('zstd'), maniac_gc(); CREATE TABLE large AS SELECT zeroblob(7e7)")
+    maniac("restore", URL, "b.maniac")
+    assert "old" in maniac("show", "b.maniac", 2) and ("source of the restore", URL) in remaining(path="b.maniac")
+    shutil.rmtree("bucket")
+    assert "has no version 2" in maniac("show", "b.maniac", 2, code=4)
+
+
 def encrypted_history_in_the_bucket():
     pathlib.Path("key").write_text("ab" * 32)
     history_in_the_bucket("--keyfile", "key")

@@ -14,5 +14,5 @@ fn an_erasure_keeps_the_later_versions() {
 
 #[test]
 fn history_in_the_bucket_is_reachable() {
-    run_cases("erasing.py", &["history_in_the_bucket", "encrypted_history_in_the_bucket"]);
+    run_cases("erasing.py", &["history_in_the_bucket", "encrypted_history_in_the_bucket", "history_before_a_restore"]);
 }

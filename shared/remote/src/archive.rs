@@ -52,7 +52,9 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
         Some(remote) => Some(bucket_in_use(remote)?),
         None => origin::read(&host_disk(), log.path())?.map(|origin| origin.bucket),
     };
-    let Some(bucket) = bucket else { return Ok(receive(Archived::StartsAt(oldest, oldest_ms))?) };
+    let Some(bucket) = bucket.or_else(|| reachable_source(log.path())) else {
+        return Ok(receive(Archived::StartsAt(oldest, oldest_ms))?);
+    };
     let should_continue = || !is_interrupted() && !bucket.is_silent_for(TIMEOUT);
     let state = BucketState::read(&bucket, &should_continue)?.filter(|state| precedes(state, request));
     let Some(mut state) = state else { return Ok(receive(Archived::StartsAt(oldest, oldest_ms))?) };
@@ -76,6 +78,15 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
         let span = Log::open(restored_disk(bucket.clone(), false), path.to_owned(), key.as_ref());
         Ok(receive(Archived::Span(Arc::new(span.map_err(StoreError::from)?)))?)
     })
+}
+
+/// Returns the bucket from which a store was restored. The store must stay usable without it.
+fn reachable_source(store: &Path) -> Option<Arc<Bucket>> {
+    let reach = |bucket: Arc<Bucket>| {
+        BucketState::read(&bucket, &|| !is_interrupted() && !bucket.is_silent_for(TIMEOUT)).and(Ok(bucket))
+    };
+    let reached = origin::source(store).transpose()?.and_then(reach);
+    reached.inspect_err(|error| tracing::error!(%error, "cannot read the history from before the restore")).ok()
 }
 
 /// Returns true if the bucket's history leads to the store's oldest checkpoint. Another writer may

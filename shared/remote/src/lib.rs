@@ -25,6 +25,7 @@ mod simulation_tests;
 mod upload;
 
 pub use archive::use_archive;
+pub use cache::origin::restored_from;
 pub use cache::{Progress, fetch_rest, open_options, set_interrupt_check};
 pub use client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 pub use client::folder::Folder;

@@ -111,6 +111,10 @@ fn elsewhere(store: &Store) -> VfsResult<Vec<Value>> {
         (None, Some(url)) => found.push(item("former bucket", &url, "delete it")),
         (None, None) => (),
     }
+    let own = store.upload_state().last_url()?;
+    if let Some(url) = maniac_remote::restored_from(store.path()).filter(|url| Some(url) != own.as_ref()) {
+        found.push(item("source of the restore", &url, "erase the store that uploads there, or delete it"));
+    }
     if store.disk().stat(&store.path().join("SYNC")).is_ok() {
         found.push(item("origin", "see maniac_origin", "it has every pushed commit: replace it with a new origin"));
     }

@@ -1,4 +1,5 @@
-//! Reads and writes `ORIGIN`, the text file that names the bucket of a partial store.
+//! Reads and writes `ORIGIN`, the text file that names the bucket of a partial store, and
+//! `RESTORED`, which has the same form and names the bucket of any restored store.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,6 +13,8 @@ use parking_lot::Mutex;
 use crate::client::bucket::Bucket;
 use crate::error::{RemoteError, io as failed};
 use crate::files;
+
+const RESTORED: &str = "RESTORED";
 
 type Buckets = BTreeMap<(String, String), Arc<Bucket>>;
 
@@ -36,17 +39,39 @@ pub struct Origin {
 
 /// Writes and syncs a store's `ORIGIN`.
 pub fn write(store: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteError> {
-    let path = store.join(ORIGIN);
+    write_file(&store.join(ORIGIN), bucket, follows)
+}
+
+/// Records the bucket from which a store is restored.
+pub fn write_source(store: &Path, bucket: &Bucket) -> Result<(), RemoteError> {
+    write_file(&store.join(RESTORED), bucket, false)
+}
+
+fn write_file(path: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteError> {
     let text = format!("url {}\noptions {}\nfollows {follows}\n", bucket.url(), bucket.public_options());
-    files::write_synced(bucket.disk(), &path, text.as_bytes())
+    files::write_synced(bucket.disk(), path, text.as_bytes())
 }
 
 /// Reads a store's `ORIGIN`. Returns `None` if the store is fully downloaded.
 pub fn read(disk: &Arc<dyn Disk>, store: &Path) -> Result<Option<Origin>, RemoteError> {
-    let path = store.join(ORIGIN);
-    let text = match files::read_text(&**disk, &path) {
+    read_file(disk, &store.join(ORIGIN))
+}
+
+/// Opens the bucket from which a store was restored, if it was.
+pub fn source(store: &Path) -> Result<Option<Arc<Bucket>>, RemoteError> {
+    Ok(read_file(&files::host_disk(), &store.join(RESTORED))?.map(|origin| origin.bucket))
+}
+
+/// Returns the URL from which a store was restored, if that is known.
+pub fn restored_from(store: &Path) -> Option<String> {
+    let text = files::read_text(&*files::host_disk(), &store.join(RESTORED)).ok()?;
+    Some(text.lines().next()?.strip_prefix("url ")?.to_owned())
+}
+
+fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<Origin>, RemoteError> {
+    let text = match files::read_text(&**disk, path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        text => text.map_err(failed(&path, "read"))?,
+        text => text.map_err(failed(path, "read"))?,
     };
     let line = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap_or("");
     let cached = BUCKETS.lock().get(&(line("url").to_owned(), line("options").to_owned())).cloned();

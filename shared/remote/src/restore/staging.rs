@@ -183,6 +183,9 @@ pub fn restore_from(
         let (url, newest) = (bucket.url().to_owned(), state.root.end.version);
         return Err(RemoteError::OutOfRange { url, asked: time_text(*ms), oldest: Version(1), newest });
     }
+    if !follows {
+        origin::write_source(&staging, bucket)?;
+    }
     disk.rename(&staging, target).map_err(io(target, "rename the restored store to"))?;
     let parent = staging.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     files::sync_directory(disk, parent)?;
