@@ -119,6 +119,18 @@ def a_failed_last_upload():
     assert ids("app.db") == [1, 2], "the store is newer than the bucket"
 
 
+def a_deleted_working_directory():
+    os.mkdir("gone")
+    create(name="gone/app.db").close()
+    with subprocess.Popen([MANIAC, "follow", "app.db"], cwd="gone", stderr=subprocess.PIPE) as follower:
+        try:
+            follower.stderr.readline()
+            eventually(lambda: not shutil.rmtree("gone"), retried=OSError)
+            assert follower.wait(120) != 0
+        finally:
+            follower.kill()
+
+
 def patterns():
     set_reachable(True)
     config = configure(f'[[database]]\nfile = "runs/**/*"\nremote = "{BUCKET}"')

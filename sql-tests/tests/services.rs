@@ -4,7 +4,7 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn a_service_waits_and_its_exit_code_is_true() {
-    run_cases("services.py", &["a_late_file_and_a_late_bucket", "a_failed_last_upload"]);
+    run_cases("services.py", &["a_late_file_and_a_late_bucket", "a_failed_last_upload", "a_deleted_working_directory"]);
 }
 
 #[test]

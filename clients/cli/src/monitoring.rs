@@ -3,7 +3,7 @@
 use std::cell::OnceCell;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use maniac_base::Kind;
 use maniac_http::{ListenOptions, Server};
@@ -127,7 +127,9 @@ impl StoreReader for RequestReader {
 
 /// Returns the absolute path by which the monitor identifies a store.
 pub fn location(directory: &Path) -> String {
-    std::path::absolute(directory).as_deref().unwrap_or(directory).display().to_string()
+    // The result also names a service, so it must not change if the working directory is deleted.
+    static START: LazyLock<PathBuf> = LazyLock::new(|| std::env::current_dir().unwrap_or_default());
+    std::path::absolute(START.join(directory)).as_deref().unwrap_or(directory).display().to_string()
 }
 
 impl Observer for ServedStore {
