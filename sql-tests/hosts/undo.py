@@ -155,6 +155,57 @@ def conflicts():
             assert value(db, "SELECT group_concat(v, ' ') FROM t") == expected
 
 
+def reused_keys():
+    db = create()
+    db.executescript("INSERT INTO t VALUES (1, 'a'), (2, 'b'); CREATE TABLE card(owner REFERENCES t); INSERT INTO card VALUES (2)")
+    with Service():
+        cards, values = commit(db, "DELETE FROM card"), commit(db, "UPDATE t SET v = NULL")
+        for sql in "ALTER TABLE t RENAME TO u", "ALTER TABLE u ADD name", "DELETE FROM u WHERE id = 2", "INSERT INTO u(name) VALUES ('eve')":
+            head = commit(db, sql)
+        maniac("branch", "app.db", "fix")
+        for flags in ["--apply"], ["--branch", "fix"]:
+            assert "its key was used again" in revert(values, *flags, code=3)
+            assert "its parent's id in t was used again" in revert(cards, *flags, code=3)
+        for version in head, head - 1, values, cards:
+            revert(version, "--branch", "fix")
+        assert maniac_json("sql", "app.db", "--branch", "fix", "SELECT v FROM card JOIN u ON id = owner") == [{"v": "b"}]
+        commit(db, "INSERT INTO card VALUES (2)")
+        both = commit(db, "DELETE FROM card; DELETE FROM u WHERE id = 2")
+        commit(db, "INSERT INTO u(name) VALUES ('mallory')")
+        assert "its parent's id" in revert(both, "--table", "card", code=3)
+
+
+def counters_change_once():
+    db = create()
+    db.execute("INSERT INTO t VALUES (1, 100)")
+    with Service():
+        arguments = [str(commit(db, "UPDATE t SET v = v - 10")), "--counter", "t.v", "--apply"]
+        commit(db, "UPDATE t SET v = v + 3")
+        commands = [subprocess.Popen([MANIAC, "revert", "app.db", *arguments], stdout=subprocess.DEVNULL) for _ in range(2)]
+        assert sorted(command.wait() for command in commands) == [0, 3] and value(db, "SELECT v FROM t") == 103
+        revert(*arguments, "--yes")
+        assert value(db, "SELECT v FROM t") == 113
+
+
+def rowids_come_back():
+    db = create()
+    db.executescript("CREATE TABLE u(a, b, PRIMARY KEY (b COLLATE NOCASE, a)); INSERT INTO u(rowid, a, b) VALUES (3, 1, 'x'), (4, 2, 'y')")
+    rows = lambda: db.execute("SELECT rowid, a FROM u ORDER BY a").fetchall()
+    with Service():
+        for flag, mistake in itertools.product(["--apply", "--sql"], ["DROP TABLE u", "DELETE FROM u WHERE a = 1"]):
+            undo(flag, commit(db, mistake))
+            assert rows() == [(3, 1), (4, 2)], (flag, mistake)
+        bad = commit(db, "DELETE FROM u WHERE a = 2")
+        commit(db, "INSERT INTO u VALUES (3, 'z')")
+        undo("--apply", bad)
+        assert rows() == [(3, 1), (5, 2), (4, 3)]
+        add, remove = "INSERT INTO f(rowid, c) VALUES (new.rowid, new.c);", "DELETE FROM f WHERE rowid = old.rowid;"
+        triggers = [f"CREATE TRIGGER on_{op} AFTER {op} ON u BEGIN {body} END;" for op, body in [("insert", add), ("delete", remove), ("update", remove + add)]]
+        commit(db, f"ALTER TABLE u ADD c; CREATE VIRTUAL TABLE f USING fts5(c); {''.join(triggers)} UPDATE u SET c = b")
+        undo("--apply", commit(db, "DELETE FROM u WHERE a = 1; INSERT INTO u VALUES (1, 'x', 'wrong')"))
+        assert value(db, "SELECT a FROM f('x') JOIN u ON u.rowid = f.rowid") == 1
+
+
 def dropped_objects():
     db = create()
     with Service():

@@ -4,12 +4,15 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn mistakes_are_undone_in_a_followed_file() {
-    run_cases("undo.py", &["preview_and_apply", "selection", "dropped_objects", "resync_and_branch"]);
+    run_cases(
+        "undo.py",
+        &["preview_and_apply", "selection", "dropped_objects", "resync_and_branch", "rowids_come_back"],
+    );
 }
 
 #[test]
 fn later_writes_are_conflicts() {
-    run_cases("undo.py", &["conflicts", "commit_after_the_plan"]);
+    run_cases("undo.py", &["conflicts", "commit_after_the_plan", "reused_keys", "counters_change_once"]);
 }
 
 #[test]

@@ -97,7 +97,8 @@ fn run_repair(
         if ["is not loaded", "no such", "unknown function"].iter().any(|text| failure.message.contains(text))
             && !failure.message.contains("no such table")
         {
-            failure.message += ". --load gives an extension";
+            failure.message +=
+                ". Give the extension with --load, or run the output of --sql in the application's SQLite";
         }
         list_conflicts(context, &client, failure, CONFLICT_ADVICE)
     })?;

@@ -15,6 +15,7 @@ use rusqlite::Connection;
 use super::table::{CheckedUpdates, RemovedRow, Statements, TargetTable};
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::error::Result;
+use crate::planner::{PreferredRowid, Rowids};
 use crate::spool::Spool;
 
 /// If each row waits for the unique value of the next, a pass applies only one. After this many
@@ -39,6 +40,8 @@ pub struct Engine<'c> {
     pub our_unique_indexes: &'c [String],
     /// Changes in the format for NULL keys may address any row by its rowid.
     pub by_hidden_rowid: bool,
+    /// Supplies the rowids of inserted rows.
+    pub rowids: Option<&'c Rowids>,
 }
 
 /// A change and its target table.
@@ -48,6 +51,7 @@ struct Step<'c> {
     change: Change<'c>,
     /// True if the change inserts a row of a keyless table under a new rowid.
     appends: bool,
+    rowid: Option<PreferredRowid>,
     /// The row that was removed to replace it, and the index of that conflict in the list.
     replaced: Option<(RemovedRow, usize)>,
 }
@@ -58,15 +62,16 @@ struct Deferred {
     /// The header and the change.
     changeset: Vec<u8>,
     appends: bool,
+    rowid: Option<PreferredRowid>,
     replaced: Option<(RemovedRow, usize)>,
 }
 
 impl Deferred {
-    fn new(Step { table, header, change, appends, replaced }: Step<'_>) -> Deferred {
+    fn new(Step { table, header, change, appends, rowid, replaced }: Step<'_>) -> Deferred {
         let mut writer = Writer::new();
         writer.table(&header);
         writer.change(&change);
-        Deferred { table, changeset: writer.take(), appends, replaced }
+        Deferred { table, changeset: writer.take(), appends, rowid, replaced }
     }
 
     fn step(&self) -> Step<'_> {
@@ -74,7 +79,14 @@ impl Deferred {
         let (Some(Ok(Item::Table(header))), Some(Ok(Item::Change(change)))) = (items.next(), items.next()) else {
             unreachable!("both items have been parsed before");
         };
-        Step { table: self.table.clone(), header, change, appends: self.appends, replaced: self.replaced.clone() }
+        Step {
+            table: self.table.clone(),
+            header,
+            change,
+            appends: self.appends,
+            rowid: self.rowid,
+            replaced: self.replaced.clone(),
+        }
     }
 }
 
@@ -92,6 +104,7 @@ impl<'c> Engine<'c> {
             reshaped: Vec::new(),
             our_unique_indexes: &[],
             by_hidden_rowid: false,
+            rowids: None,
         }
     }
 
@@ -126,7 +139,9 @@ impl<'c> Engine<'c> {
                         self.rows += 1;
                         continue;
                     }
-                    let step = Step { table: table.clone(), header, change, appends, replaced: None };
+                    let rowids = self.rowids.filter(|_| change.op == Op::Insert);
+                    let rowid = rowids.map_or(Ok(None), |rowids| rowids.of(&header, change.keyed()))?;
+                    let step = Step { table: table.clone(), header, change, appends, rowid, replaced: None };
                     if appends { self.write_or_defer(step) } else { self.step(step, true) }.map_err(refused)?;
                 }
             }
@@ -193,7 +208,7 @@ impl<'c> Engine<'c> {
         match (step.change.old, step.change.new) {
             (Some(old), Some(new)) => table.update(statements, old, new, or_replace)?,
             (None, Some(new)) if step.appends => table.append(statements, new, or_replace)?,
-            (None, Some(new)) => table.insert(statements, new, or_replace)?,
+            (None, Some(new)) => table.insert(statements, new, step.rowid, or_replace)?,
             (old, None) => table.delete(statements, old.unwrap_or(step.change.keyed()))?,
         };
         self.rows += 1;

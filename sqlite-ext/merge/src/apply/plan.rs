@@ -68,8 +68,9 @@ pub fn execute_plan(
         }
     }
     let passes = [(&changes, &plan.appended, policy), (&replayed, &plan.appended_replayed, reversed(policy))];
-    for (changes, appended, policy) in passes {
+    for ((changes, appended, policy), rowids) in passes.into_iter().zip(&plan.rowids) {
         let mut engine = Engine::new(db, "main", policy);
+        engine.rowids = rowids.as_ref();
         engine.reshaped = plan.reshaped.clone();
         engine.our_unique_indexes = &plan.our_unique_indexes;
         engine.run(changes)?;

@@ -5,11 +5,14 @@ use maniac_history::sql_literal;
 use maniac_sqlite_format::quote_identifier;
 
 use super::table::defined;
+use crate::planner::PreferredRowid;
 
 /// The meaning of a change's new record.
 #[derive(Clone, Copy, PartialEq)]
 pub enum NewValues {
     Exact,
+    /// An inserted row also gets this rowid.
+    Restored(PreferredRowid),
     /// SQLite chooses the first field, the rowid.
     Appended,
     /// The values are added to the current ones.
@@ -32,7 +35,11 @@ pub fn row_sql(names: &[String], header: &TableHeader<'_>, change: &Change<'_>, 
     if change.new.is_none() {
         return format!("DELETE FROM {table} WHERE {}", tests.join(" AND "));
     } else if change.old.is_none() {
-        let (names, values): (Vec<_>, Vec<_>) = new.unzip();
+        let (mut names, mut values): (Vec<_>, Vec<_>) = new.unzip();
+        if let NewValues::Restored(rowid) = meaning {
+            names.push(rowid.column.into());
+            values.push(rowid.expression(&table, &rowid.value.to_string()));
+        }
         return format!("INSERT OR ABORT INTO {table}({}) VALUES ({})", names.join(", "), values.join(", "));
     }
     let sets = Vec::from_iter(new.map(|(name, value)| {

@@ -10,6 +10,7 @@ use maniac_sqlite_host::{base_value, is_constraint, is_refusal, sql_value};
 use rusqlite::{Connection, Statement};
 
 use crate::error::{MergeError, Result};
+use crate::planner::PreferredRowid;
 
 /// A cache of prepared statements, keyed by their SQL.
 pub struct Statements<'c> {
@@ -220,9 +221,15 @@ impl TargetTable {
         &self,
         statements: &mut Statements<'_>,
         new: Record<'_>,
+        rowid: Option<PreferredRowid>,
         or_replace: bool,
     ) -> rusqlite::Result<usize> {
-        self.insert_into(statements, &self.columns, new.values(), or_replace)
+        let Some(rowid) = rowid else { return self.insert_into(statements, &self.columns, new.values(), or_replace) };
+        let (table, columns, marks) = (&self.quoted, self.columns.join(", "), ", ?".repeat(self.columns.len()));
+        let (resolution, value) = (resolution(or_replace), rowid.expression(table, "?1"));
+        let sql = format!("INSERT {resolution} INTO {table}({}, {columns}) VALUES({value}{marks})", rowid.column);
+        statements
+            .run(&sql, [Value::Integer(rowid.value)].into_iter().chain(new.values().map(Option::unwrap_or_default)))
     }
 
     /// Inserts a row and lets SQLite choose its first column, the rowid.

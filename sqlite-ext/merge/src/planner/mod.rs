@@ -29,6 +29,8 @@ mod moves;
 mod plan;
 mod renames;
 mod renumbering;
+mod reused_keys;
+mod rowids;
 mod rows;
 mod scan;
 mod schema;
@@ -48,12 +50,13 @@ use maniac_store::{MergeBases, Snapshot};
 
 use self::descent::descent;
 use self::later_writes::LaterWrites;
-use self::lineages::Schemas;
+use self::lineages::{Lineage, Schemas, SideTable};
 use self::migrations::{Ancestor, Side};
 pub use self::plan::{Index, IndexStep, KeyCollision, MergePlan, Renumbered, SchemaObject, Statement};
 pub use self::renames::Rename;
 use self::renumbering::Renumbering;
 pub use self::renumbering::{Constraints, Reference};
+pub use self::rowids::{PreferredRowid, Rowids};
 pub use self::schema::in_main;
 pub use self::scope::Scope;
 use self::tables::{Edited, edited};
@@ -135,10 +138,12 @@ fn plan_from(
     }
     let (there, mut contested) = (edited(&their_changes, &schemas.theirs), Vec::new());
     if let Some(scope) = scope {
-        let later = LaterWrites::read(&their_changes, [base, ours], &our_changes, scope.checks_each_version)?;
         plan.increments = scope.take_increments(&schemas, &mut their_changes)?;
-        contested = later.contest(&mut their_changes, false, &schemas, policy)?;
-        contested.extend(later.contest(&mut plan.increments, true, &schemas, policy)?);
+        let (changes, snapshots) = ([&their_changes, &plan.increments], [base, ours, theirs]);
+        if let Some(later) = LaterWrites::read(changes, snapshots, &our_changes, &schemas, scope)? {
+            contested = later.contest(&mut their_changes, false, &schemas, policy)?;
+            contested.extend(later.contest(&mut plan.increments, true, &schemas, policy)?);
+        }
         // REPLACE deletes rows without triggers. Before 3.35, SQLite disables TEMP triggers too.
         plan.allows_temp_triggers = !has_schema_changes
             && policy != Policy::Theirs
@@ -195,6 +200,7 @@ fn plan_from(
         plan: &mut plan,
         is_partial: only_table.is_some() || policy == Policy::Ours && !contested.is_empty(),
         is_script: scope.is_some_and(|scope| scope.is_script),
+        is_revert,
         changed_at_first: &changed_at_first,
     };
     let replaced = merge.run()?;
@@ -262,6 +268,13 @@ fn plan_from(
         let overwritten = lineage.ours.iter().filter(|ours| decision.overwrites(&ours.table));
         plan.overwritten.extend(overwritten.map(|ours| ours.table.name.clone()));
     }
+    let rowids = |snapshot, side: fn(&Lineage) -> Option<&SideTable>| {
+        let pairs = lineages.iter().zip(&decisions);
+        let tables =
+            pairs.filter_map(|(lineage, decision)| Some([&*side(lineage)?.table, &*decision.merged.as_ref()?.table]));
+        scope.map(|_| Rowids::new(snapshot, tables))
+    };
+    plan.rowids = [rowids(theirs, |lineage| lineage.theirs.as_ref()), rowids(ours, |lineage| lineage.ours.as_ref())];
     if only_table.is_none() {
         settings.numbers(&mut plan);
     }

@@ -3,6 +3,7 @@
 use maniac_base::Value;
 use maniac_sqlite_format::{Schema, quote_identifier};
 
+use super::rowids::Rowids;
 use crate::conflict::Conflict;
 use crate::spool::Spool;
 
@@ -72,6 +73,8 @@ pub struct MergePlan {
     pub overwritten: Vec<String>,
     /// Updates whose new values are added to the current ones.
     pub increments: Spool,
+    /// For a repair, the rowids of the rows that `changes` and that `replayed` insert.
+    pub rowids: [Option<Rowids>; 2],
     /// True if TEMP triggers would see every change of a row.
     pub allows_temp_triggers: bool,
     /// The triggers that run during the merge, because they only maintain a virtual table.
@@ -155,6 +158,7 @@ impl MergePlan {
     /// compares each value that it overwrites.
     pub fn checks_every_write(&self) -> bool {
         self.statements.is_empty()
+            && (self.increments.rows() == 0 || self.changes.rows() > 0)
             && self.reshaped.is_empty()
             && self.numbers.is_empty()
             && self.counters.is_empty()

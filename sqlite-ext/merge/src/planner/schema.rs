@@ -237,7 +237,7 @@ fn copied_aside(table: &Table, aside: &str) -> Vec<String> {
 }
 
 /// Returns a name for the rowid that no column of the tables shadows.
-fn rowid_name<'t>(tables: impl IntoIterator<Item = &'t Table>) -> Option<&'static str> {
+pub fn rowid_name<'t>(tables: impl IntoIterator<Item = &'t Table>) -> Option<&'static str> {
     let columns: Vec<_> = tables.into_iter().flat_map(|table| &table.columns).collect();
     let free = |name: &&str| !columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
     ["_rowid_", "rowid", "oid"].into_iter().find(free)

@@ -23,6 +23,8 @@ pub struct Scope {
     /// True if a value that was changed and changed back is a conflict too.
     pub checks_each_version: bool,
     pub is_revert: bool,
+    /// True if counters change even though a later version has changed them by the same amounts.
+    pub is_confirmed: bool,
     /// True if the plan may run much later, so that it should rebuild indexes and not copy them.
     pub is_script: bool,
 }
@@ -128,7 +130,8 @@ fn find_counter<'s>(schemas: &'s Schemas, name: &str) -> Result<(&'s str, usize)
     })
 }
 
-fn difference(old: Field<'_>, new: Field<'_>) -> Option<Value<'static>> {
+/// Returns the amount by which a number has changed.
+pub fn difference(old: Field<'_>, new: Field<'_>) -> Option<Value<'static>> {
     let amount = match (old.value()?, new.value()?) {
         (Value::Integer(old), Value::Integer(new)) => return new.checked_sub(old).map(Value::Integer),
         (Value::Integer(old), Value::Real(new)) => new - old as f64,

@@ -56,7 +56,8 @@ impl Preview {
     ///
     /// # Errors
     /// `Host` if a spill file fails.
-    pub fn rows(self) -> Result<Rows> {
+    pub fn rows(mut self) -> Result<Rows> {
+        self.plan.rowids = Default::default();
         let mut head = self.schema_rows();
         head.extend(self.plan.numbers.iter().map(|(name, number)| {
             let (key, new) = (format!(r#"{{"name":"{name}"}}"#), Some(format!(r#"{{"value":{number}}}"#)));
@@ -90,13 +91,23 @@ impl Preview {
             (plan.by_hidden_rowid, NewValues::Exact),
             (plan.increments, NewValues::Increments),
         ];
-        let tables = plan.tables;
+        // A script never refills a table, so only their rows are inserted.
+        let (tables, [rowids, _]) = (plan.tables, plan.rowids);
         let pieces = Vec::from_iter((0..spools.len()).flat_map(|n| spools[n].0.pieces().map(move |piece| (n, piece))));
         Ok(Box::new(pieces.into_iter().flat_map(move |(n, piece)| {
             let ((spool, meaning), mut rows) = (&spools[n], Vec::new());
             match spool.read(piece) {
-                Ok(piece) => each(&piece, |header, change| rows.push(Ok(render(&tables, &header, &change, *meaning))))
-                    .expect("a spool holds whole changes"),
+                Ok(piece) => {
+                    each(&piece, |header, change| {
+                        let rowids = rowids.as_ref().filter(|_| change.op == Op::Insert);
+                        let rowid =
+                            rowids.map_or(Ok(None), |rowids| rowids.of(&header, change.keyed())).map_err(Into::into);
+                        rows.push(rowid.map(|rowid| {
+                            render(&tables, &header, &change, rowid.map_or(*meaning, NewValues::Restored))
+                        }));
+                    })
+                    .expect("a spool holds whole changes")
+                }
                 Err(error) => rows.push(Err(error.into())),
             }
             rows

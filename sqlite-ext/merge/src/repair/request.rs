@@ -73,7 +73,12 @@ impl Repair {
         if is_of_file && reverted.as_ref().is_some_and(|[before, _]| before.page_count() == 0) {
             return invalid("reverting the first copy of the file would drop its tables: choose a later version");
         }
-        options.scope = Some(Scope { checks_each_version: is_of_file, is_revert: reverted.is_some(), ..scope });
+        options.scope = Some(Scope {
+            checks_each_version: is_of_file,
+            is_revert: reverted.is_some(),
+            is_confirmed: options.allows_several,
+            ..scope
+        });
         Ok(Repair { reverted, merged: merged.unwrap_or_default(), options, checks_foreign_keys })
     }
 

@@ -31,6 +31,7 @@ use self::replaced::ShadowRule;
 use super::columns::MergedTable;
 use super::lineages::{Lineage, Schemas, SideTable};
 use super::plan::{Index, IndexStep, MergePlan, SchemaObject};
+use super::rowids::has_hidden_rowid;
 use super::scan;
 use super::tables::{Decision, RowsFrom, identity};
 use crate::conflict::Conflict;
@@ -54,6 +55,7 @@ pub struct Merge<'m> {
     /// True if some of their changes have been left out, so that their indexes do not fit.
     pub is_partial: bool,
     pub is_script: bool,
+    pub is_revert: bool,
     /// The tables that their side has changed, including those that are left out.
     pub changed_at_first: &'m HashSet<String>,
 }
@@ -141,7 +143,10 @@ impl Merge<'_> {
         let is_source = |maintained: &str| match &index.content {
             Content::External { table, .. } => table.eq_ignore_ascii_case(maintained),
             Content::Opaque => index.known,
-            Content::Documents { .. } | Content::Entries { .. } => self.is_partial,
+            // A row that was deleted and inserted again keeps its new rowid, unlike its old entry.
+            Content::Documents { .. } | Content::Entries { .. } => {
+                self.is_partial || schema.table(maintained).is_some_and(|table| has_hidden_rowid(table))
+            }
         };
         if self.plan.allows_temp_triggers
             && triggers::maintained_table(&writers, name).is_some_and(|table| is_changed(table) && is_source(table))
@@ -392,7 +397,9 @@ impl Merge<'_> {
     /// their side has changed the index.
     fn index_of_other_table(&mut self, ours: &VirtualTable, theirs: Option<&VirtualTable>, there: bool) -> Result<()> {
         let Content::External { table, .. } = &ours.content else { return Ok(()) };
-        let content_changed = self.is_view(table) || self.changed_there.contains(&table.to_ascii_lowercase());
+        // If the reverted versions have left the index of a view alone, so does their revert.
+        let content_changed =
+            self.is_view(table) && !self.is_revert || self.changed_there.contains(&table.to_ascii_lowercase());
         if !there && !content_changed {
             return Ok(());
         }

@@ -1,0 +1,98 @@
+//! Finds the rowids that rows had in a snapshot, so that a repair can give them back.
+//!
+//! A changeset omits a rowid that is not the key, but a full-text or spatial index may refer to it.
+
+use std::cell::OnceCell;
+use std::collections::HashMap;
+
+use maniac_changeset::{Record, TableHeader};
+use maniac_sqlite_format::{Collation, Table, TableKind, quote_identifier};
+use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::{is_refusal, sql_value};
+use maniac_store::{Snapshot, StoreError};
+use rusqlite::{Connection, OptionalExtension};
+
+use super::schema::rowid_name;
+use crate::error::MergeError;
+
+/// Returns true if the table has a rowid beside its declared key.
+pub fn has_hidden_rowid(table: &Table) -> bool {
+    table.kind == TableKind::Ordinary && !table.key.is_empty() && table.rowid_alias.is_none() && !table.without_rowid
+}
+
+/// The rowids of one side of a merge.
+pub struct Rowids {
+    snapshot: Snapshot,
+    db: OnceCell<Connection>,
+    /// For each merged table: the name of its rowid, and the query for the rowid of a key.
+    queries: HashMap<String, (&'static str, String)>,
+}
+
+/// The rowid that an inserted row gets if no other row has it.
+#[derive(Clone, Copy, PartialEq)]
+pub struct PreferredRowid {
+    pub column: &'static str,
+    pub value: i64,
+}
+
+impl PreferredRowid {
+    /// Returns an expression that is `value` if that is free in the quoted `table`, and else NULL.
+    pub fn expression(&self, table: &str, value: &str) -> String {
+        format!("(SELECT {value} WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {} = {value}))", self.column)
+    }
+}
+
+impl Rowids {
+    /// `tables` has each table of the snapshot with its merged form.
+    pub fn new<'t>(snapshot: &Snapshot, tables: impl Iterator<Item = [&'t Table; 2]>) -> Rowids {
+        let queries =
+            tables.filter(|pair| pair.iter().all(|table| has_hidden_rowid(table))).filter_map(|[own, merged]| {
+                let tests = own.key.iter().map(|part| {
+                    let collation = match part.collation {
+                        Collation::NoCase => " COLLATE NOCASE",
+                        Collation::Rtrim => " COLLATE RTRIM",
+                        Collation::Binary => " COLLATE BINARY",
+                        _ => "",
+                    };
+                    let (name, position) =
+                        (quote_identifier(&own.columns[part.column].name), own.key_position(part.column));
+                    format!("{name} = ?{position}{collation}")
+                });
+                let (rowid, tests) = (rowid_name([own, merged])?, Vec::from_iter(tests).join(" AND "));
+                Some((
+                    merged.name.clone(),
+                    (rowid, format!("SELECT {rowid} FROM {} WHERE {tests}", quote_identifier(&own.name))),
+                ))
+            });
+        Rowids { snapshot: snapshot.clone(), db: OnceCell::new(), queries: queries.collect() }
+    }
+
+    /// Returns `None` if the rowid is the key, or the key needs a collation of the application.
+    pub fn of(&self, header: &TableHeader<'_>, row: Record<'_>) -> Result<Option<PreferredRowid>, StoreError> {
+        let failed = |error: MergeError| {
+            StoreError::io(self.snapshot.store().path(), "read a rowid in")(std::io::Error::other(error.to_string()))
+        };
+        self.query(header, row).map_err(failed)
+    }
+
+    fn query(&self, header: &TableHeader<'_>, row: Record<'_>) -> Result<Option<PreferredRowid>, MergeError> {
+        let Some((column, sql)) = self.queries.get(header.name) else { return Ok(None) };
+        let db = match self.db.get() {
+            Some(db) => db,
+            None => to_snapshot(&self.snapshot).map(|db| self.db.get_or_init(|| db))?,
+        };
+        let mut query = match db.prepare(sql) {
+            Err(error) if is_refusal(&error) => return Ok(None),
+            query => query?,
+        };
+        let mut key = vec![Default::default(); query.parameter_count()];
+        for (position, value) in header.key.iter().zip(row.values()) {
+            if let Some(slot) = key.get_mut(usize::from(*position).wrapping_sub(1)) {
+                *slot = value.unwrap_or_default();
+            }
+        }
+        let value =
+            query.query_row(rusqlite::params_from_iter(key.iter().map(sql_value)), |row| row.get(0)).optional()?;
+        Ok(value.map(|value| PreferredRowid { column, value }))
+    }
+}
