@@ -192,6 +192,12 @@ def publishers():
             assert json.loads(request(f"{dashboard_url()}/api/overview").text)["publishers"][0]["version"] == version
     lines = map(json.loads, events.read_text().splitlines())
     assert [line["key"]["id"] for line in lines if line["topic"].endswith(".t")] == [1, 2, 3]
+    with running("serve", config):
+        await_health("ok\n")
+        events.rename("sink/rotated")
+        insert(4)
+        eventually(lambda: '"id":4' in events.read_text(), retried=OSError)
+    assert '"id":3' not in events.read_text()
 
 
 def only_an_empty_prefix_is_not_found():

@@ -3,7 +3,7 @@
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use maniac_base::Kind;
@@ -22,25 +22,43 @@ pub struct Lines {
     file: File,
     path: PathBuf,
     buffer: String,
+    /// The publisher's name and store, if the file is a regular one and so can be rotated.
+    source: Option<(String, PathBuf)>,
 }
 
 impl Lines {
     pub fn stdout() -> Result<Lines> {
         let file = io::stdout().as_fd().try_clone_to_owned()?.into();
-        Ok(Lines { file, path: "standard output".into(), buffer: String::new() })
+        Ok(Lines { file, path: "standard output".into(), buffer: String::new(), source: None })
     }
 
     /// Locks the file, and removes the incomplete line that a killed publisher may have left. The
     /// file is closed to the users who cannot read `store`.
     pub fn open(path: &Path, name: &str, store: &Path) -> Result<Opened> {
+        let (lines, state) = Lines::open_file(path, name, store)?;
+        Ok((Box::new(lines), state))
+    }
+
+    /// Continues in a new file if this one has been renamed or deleted.
+    fn reopen_if_rotated(&mut self) -> Result {
+        let Some((name, store)) = &self.source else { return Ok(()) };
+        let own = self.file.metadata().map_err(at_path(&self.path))?;
+        if !self.path.metadata().is_ok_and(|named| (named.dev(), named.ino()) == (own.dev(), own.ino())) {
+            *self = Lines::open_file(&self.path, name, store)?.0;
+        }
+        Ok(())
+    }
+
+    fn open_file(path: &Path, name: &str, store: &Path) -> Result<(Lines, SinkState)> {
         // A pipe that its writer also reads would never report that the consumer has gone.
         let is_regular = path.metadata().map_or(true, |metadata| metadata.is_file());
         let is_new = !path.exists();
         // The events of an encrypted or private store are plain text.
         let file = OpenOptions::new().read(is_regular).append(true).create(true).mode(0o600).open(path);
-        let lines = Lines { file: file.map_err(at_path(path))?, path: path.to_owned(), buffer: String::new() };
+        let source = is_regular.then(|| (name.to_owned(), store.to_owned()));
+        let lines = Lines { file: file.map_err(at_path(path))?, path: path.to_owned(), buffer: String::new(), source };
         if !is_regular {
-            return Ok((Box::new(lines), SinkState::Empty));
+            return Ok((lines, SinkState::Empty));
         }
         match lines.file.try_lock() {
             Err(TryLockError::WouldBlock) => {
@@ -57,7 +75,7 @@ impl Lines {
         }
         let access = access_for_copy(store, path).map_err(at_path(store))?;
         if is_new { hand_over(path, access) } else { restrict(path, access) }.map_err(at_path(path))?;
-        Ok((Box::new(lines), state))
+        Ok((lines, state))
     }
 
     /// Returns true if the topic of the last line is `name`, or starts with it and a dot.
@@ -106,6 +124,7 @@ impl Lines {
 
 impl Sink for Lines {
     fn send(&mut self, events: Vec<Event>) -> Result {
+        self.reopen_if_rotated()?;
         self.buffer.clear();
         // Topics and positions have no characters that JSON escapes.
         for Event { topic, key, value, position } in &events {
