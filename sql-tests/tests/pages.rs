@@ -296,6 +296,7 @@ fn every_page_is_run() {
         "follow.md",
         "command.md",
         "recipes.md",
+        "history.md",
     ];
     for page in std::fs::read_dir(workspace_root().join("docs")).unwrap() {
         let page = page.unwrap();
