@@ -226,7 +226,8 @@ def history_in_the_bucket(*key):
     for path in (URL, "new.maniac"):
         assert maniac_json("status", path, *key)["store"]["oldest_version"] > 6
         for command, *rest in [("sql", log), ("diff", 2, 4), ("log", "--op", "insert"), ("show", 3), ("blame", "t", 401), ("diff", 6, 10), ("sql", "SELECT count(*) FROM t", "--at", time)]:
-            assert maniac_json(command, path, *rest, *key) == maniac_json(command, STORE, *rest, *key)
+            found, expected = (maniac_json(command, store, *rest, *key) for store in (path, STORE))
+            assert found == expected, (command, path, rest, found, expected)
     assert "local history starts" in maniac("erase", "new.maniac", "--before", 3, "--yes", *key, code=1)
     maniac("revert", "new.maniac", 3, *key)
     maniac("branch", "new.maniac", "then", "--at", 3, *key)

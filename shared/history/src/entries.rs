@@ -198,8 +198,7 @@ impl Entries {
     /// a table was unreadable before the entry.
     fn derive_changes<T>(&mut self, mut entry: Entry, derive: Derive<'_, T>) -> Derived<T> {
         if entry.fast_forward {
-            let snapshot = |at| self.store.snapshot(self.branch, at);
-            entry.pages = snapshot(entry.base)?.differing_pages(&snapshot(entry.version)?)?;
+            entry.pages = entry.differing_pages(&self.store, self.branch)?;
         }
         if entry.kind != EntryKind::Transaction || !entry.derived && self.gaps.is_empty() {
             return Ok((entry, None));

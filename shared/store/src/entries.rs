@@ -9,6 +9,7 @@ use crate::archive::Reach;
 use crate::epoch::Epoch;
 use crate::error::StoreError;
 use crate::index::Lineage;
+use crate::snapshot::Snapshot;
 use crate::store::Store;
 use crate::version_ref::VersionRef;
 
@@ -52,6 +53,30 @@ pub struct Entry {
     pub reaches: Version,
     /// The tables whose changes are missing because a snapshot cannot be read.
     pub unreadable: Vec<Unreadable>,
+}
+
+impl Entry {
+    /// Returns the pages that may differ between the entry's base and its version on `branch`.
+    ///
+    /// Both are read from the checkpoint before the entry if possible. A comparison of two
+    /// checkpoints would include the pages that were only moved or recompressed.
+    ///
+    /// # Errors
+    /// As for [`Store::snapshot`].
+    pub fn differing_pages(&self, store: &Arc<Store>, branch: BranchId) -> Result<Vec<PageNo>, StoreError> {
+        let epochs = store.epochs();
+        epochs.refresh()?;
+        let pages = epochs.reaching(&epochs.current(), Version(self.version.0 - 1), Reach::Archive).and_then(|epoch| {
+            let snapshot = |at| Snapshot::from_lineage(store, &epoch, branch, &[(self.branch, at)], Reach::Archive);
+            snapshot(self.base)?.differing_pages(&snapshot(self.version)?)
+        });
+        match pages {
+            Err(StoreError::HistoryPruned { .. }) => {
+                store.snapshot(branch, self.base)?.differing_pages(&store.snapshot(branch, self.version)?)
+            }
+            pages => pages,
+        }
+    }
 }
 
 /// A table whose changes cannot be reported yet.
