@@ -12,12 +12,18 @@ use maniac_sqlite_host::{is_refusal, sql_value};
 use maniac_store::{Snapshot, StoreError};
 use rusqlite::{Connection, OptionalExtension};
 
-use super::schema::rowid_name;
 use crate::error::MergeError;
 
 /// Returns true if the table has a rowid beside its declared key.
 pub fn has_hidden_rowid(table: &Table) -> bool {
     table.kind == TableKind::Ordinary && !table.key.is_empty() && table.rowid_alias.is_none() && !table.without_rowid
+}
+
+/// Returns a name for the rowid that no column of the tables shadows.
+pub fn rowid_name<'t>(tables: impl IntoIterator<Item = &'t Table>) -> Option<&'static str> {
+    let columns: Vec<_> = tables.into_iter().flat_map(|table| &table.columns).collect();
+    let free = |name: &&str| !columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
+    ["_rowid_", "rowid", "oid"].into_iter().find(free)
 }
 
 /// The rowids of one side of a merge.

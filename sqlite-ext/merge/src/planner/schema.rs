@@ -11,6 +11,7 @@ use maniac_sqlite_format::{
 use super::columns::MergedTable;
 use super::lineages::{Lineage, Schemas};
 use super::plan::{MergePlan, SchemaObject, Statement};
+use super::rowids::rowid_name;
 use super::tables::{Decision, RowsFrom};
 use super::virtual_tables::virtual_tables;
 use crate::conflict::{Conflict, Policy};
@@ -234,13 +235,6 @@ fn copied_aside(table: &Table, aside: &str) -> Vec<String> {
         format!("INSERT INTO main.{aside}({rowid}{columns}) SELECT {rowid}{columns} FROM main.{name}"),
         format!("DROP TABLE main.{name}"),
     ]
-}
-
-/// Returns a name for the rowid that no column of the tables shadows.
-pub fn rowid_name<'t>(tables: impl IntoIterator<Item = &'t Table>) -> Option<&'static str> {
-    let columns: Vec<_> = tables.into_iter().flat_map(|table| &table.columns).collect();
-    let free = |name: &&str| !columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
-    ["_rowid_", "rowid", "oid"].into_iter().find(free)
 }
 
 /// Plans the copy of our rows into a rebuilt table, as SQLite's manual describes for ALTER TABLE.
