@@ -19,6 +19,12 @@ pub enum MergeError {
     /// An option or a version is invalid.
     #[error("{0}")]
     BadArgument(String),
+    /// A declared merge rule cannot be followed.
+    #[error(
+        "nothing changed, because the merge rule for {target} cannot be followed: {reason}. Remove it with \
+         SELECT maniac_merge_rule('{target}', NULL), and declare it again if it is still needed"
+    )]
+    BadRule { target: String, reason: String },
     /// Conflicts have caused all changes to be rolled back.
     #[error("{0}")]
     Conflicts(String),

@@ -12,6 +12,7 @@
 
 mod apply;
 mod conflict;
+mod declare;
 mod error;
 mod fast_forward;
 mod key_filter;
@@ -22,10 +23,12 @@ mod planner;
 mod pull;
 mod repair;
 mod review;
+mod rules;
 mod spool;
 
 pub use apply::changeset::apply;
 pub use conflict::{Conflict, Kind, Policy, Resolution};
+pub use declare::declare_rule;
 pub use error::MergeError;
 pub use merge::{merge, reset};
 pub use options::Options;
@@ -35,6 +38,7 @@ pub use pull::{pull, sync};
 pub use repair::file::writable_file;
 pub use repair::preview::Preview;
 pub use repair::request::{Repair, revert};
+pub use rules::{Rule, Rules};
 
 #[cfg(test)]
 mod tests;

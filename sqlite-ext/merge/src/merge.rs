@@ -23,6 +23,7 @@ use crate::options::Options;
 use crate::outcome::{Applied, Merged};
 use crate::planner::{Constraints, MergeOptions, MergePlan, merge_plan};
 use crate::review::keep_for_review;
+use crate::rules::Rules;
 
 /// The changes that a merge brings into the branch.
 #[derive(Clone, Copy)]
@@ -133,6 +134,14 @@ impl<'m> Sides<'m> {
         Merged { ancestor: self.bases.newest.version(), source: self.theirs.version(), ..Merged::default() }
     }
 
+    /// Returns the rules that the merge follows.
+    pub fn rules(&self, policy: Policy) -> Result<Rules> {
+        match self.options.scope {
+            Some(_) => Ok(Rules::default()),
+            None => Rules::merged(&self.bases.newest, &self.ours, &self.theirs, policy),
+        }
+    }
+
     pub fn plan(&self, policy: Policy, theirs_first: &HashSet<String>) -> Result<MergePlan> {
         let options = MergeOptions {
             policy,
@@ -140,6 +149,7 @@ impl<'m> Sides<'m> {
             theirs_first,
             has_their_order: matches!(self.source, Source::Origin),
             renumber: self.constraints.as_ref(),
+            rules: &self.rules(policy)?,
             scope: self.options.scope.as_ref(),
         };
         let mut plan = merge_plan(&self.bases, &self.ours, &self.theirs, options)?;

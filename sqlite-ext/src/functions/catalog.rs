@@ -137,6 +137,13 @@ pub static FUNCTIONS: &[Function] = &[
         call: |context| merge::merge(context).map(Value::from),
     },
     Function {
+        name: "maniac_merge_rule",
+        description: "Declares how merges treat a column or a table. NULL removes its rules.",
+        parameters: &["target", "rule"],
+        access: Access::Write,
+        call: |context| merge::rule(context).map(Value::from),
+    },
+    Function {
         name: "maniac_revert",
         description: "Undoes one transaction in a new version, and returns a JSON summary.",
         parameters: &["version", "[on_conflict]"],

@@ -1,4 +1,4 @@
-//! Implements `maniac_apply`, `maniac_merge`, `maniac_revert` and `maniac_reset`.
+//! Implements the functions for changesets, merges and reverts. `catalog` describes each of them.
 
 use maniac_merge::{Conflict, Merged, Options, Policy};
 use rusqlite::functions::Context;
@@ -32,6 +32,14 @@ pub fn merge(context: &Context<'_>) -> Result<String> {
         let options = Options::parse(words.as_deref(), false)?.with_renames(renames.as_deref())?;
         report(db, maniac_merge::merge(db, &branch, &source, &options)?).map(to_json)
     })
+}
+
+pub fn rule(context: &Context<'_>) -> Result<i64> {
+    let (target, rule, db): (String, _, _) = (context.get(0)?, optional(context, 1)?, connection(context)?);
+    if schema_of(&db).map_err(sql)? != "main" {
+        return Err(invalid_call("maniac_merge_rule needs the store as the main database, and not attached"));
+    }
+    Ok(maniac_merge::declare_rule(&db, &StoreVfs, &target, rule.as_deref()).map_err(sql)? as i64)
 }
 
 pub fn revert(context: &Context<'_>) -> Result<String> {

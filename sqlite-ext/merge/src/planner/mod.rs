@@ -64,6 +64,7 @@ pub use self::virtual_tables::{ShadowChanges, Translated, content_query, transla
 use self::written_columns::WrittenColumns;
 use crate::conflict::Policy;
 use crate::error::MergeError;
+use crate::rules::Rules;
 use crate::spool::Spool;
 
 /// The choices that a merge is planned with.
@@ -80,6 +81,8 @@ pub struct MergeOptions<'o> {
     pub has_their_order: bool,
     /// Our constraints, if rows that collide under an automatic id are to be renumbered.
     pub renumber: Option<&'o Constraints>,
+    /// The declared rules. A revert or a repair has none.
+    pub rules: &'o Rules,
     /// Present for a repair.
     pub scope: Option<&'o Scope>,
 }
@@ -109,7 +112,7 @@ fn plan_from(
     base: &Snapshot,
     ours: &Snapshot,
     theirs: &Snapshot,
-    MergeOptions { policy, renames, theirs_first, has_their_order, renumber, scope }: MergeOptions<'_>,
+    MergeOptions { policy, renames, theirs_first, has_their_order, renumber, rules, scope }: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
     let changes = if scope.is_some() { scan::recent_changes } else { scan::changes };
     let (mut their_changes, mut has_schema_changes) = changes(base, theirs)?;
@@ -268,6 +271,7 @@ fn plan_from(
         let overwritten = lineage.ours.iter().filter(|ours| decision.overwrites(&ours.table));
         plan.overwritten.extend(overwritten.map(|ours| ours.table.name.clone()));
     }
+    plan.rules = rules.clone();
     let rowids = |snapshot, side: fn(&Lineage) -> Option<&SideTable>| {
         let pairs = lineages.iter().zip(&decisions);
         let tables =

@@ -5,6 +5,7 @@ use maniac_sqlite_format::{Schema, quote_identifier};
 
 use super::rowids::Rowids;
 use crate::conflict::Conflict;
+use crate::rules::Rules;
 use crate::spool::Spool;
 
 /// The steps and the conflicts of a merge. "Ours" is the branch that is merged into, and "theirs"
@@ -69,6 +70,8 @@ pub struct MergePlan {
     pub refusals: Vec<Conflict>,
     /// The merged tables, which name the fields of the changesets.
     pub tables: Schema,
+    /// The rules that the merge follows.
+    pub rules: Rules,
     /// The tables that are dropped or refilled, or lose a column.
     pub overwritten: Vec<String>,
     /// Updates whose new values are added to the current ones.

@@ -1,0 +1,61 @@
+//! Implements `maniac_merge_rule`, which checks a rule and writes it to `maniac_merge_rules`.
+
+use maniac_sqlite_format::{Encoding, SchemaRow, Table, TableKind};
+use maniac_sqlite_host::{Atomic, Vfs};
+use rusqlite::{Connection, OptionalExtension};
+
+use crate::error::{MergeError, Result};
+use crate::rules::{RULES_TABLE, Rule};
+
+const CREATE: &str = "CREATE TABLE IF NOT EXISTS main.maniac_merge_rules(table_name TEXT COLLATE NOCASE, \
+     column_name TEXT COLLATE NOCASE, kind TEXT, rule TEXT NOT NULL, PRIMARY KEY (table_name, column_name, kind)) \
+     WITHOUT ROWID";
+const INSERT: &str = "INSERT INTO main.maniac_merge_rules VALUES (?1, ?2, ?3, ?4) \
+     ON CONFLICT (table_name, column_name, kind) DO UPDATE SET rule = ?4 WHERE rule <> ?4";
+const DELETE: &str = "DELETE FROM main.maniac_merge_rules \
+     WHERE table_name || CASE column_name WHEN '' THEN '' ELSE '.' END || column_name = ? COLLATE NOCASE";
+const DEFINITION: &str =
+    "SELECT name, rootpage, sql FROM main.sqlite_master WHERE type = 'table' AND rootpage AND name = ? COLLATE NOCASE";
+
+/// Declares a rule for `target`, which is `table` or `table.column`. `None` removes the target's
+/// rules. Returns the number of changed rules. The change is part of any open transaction.
+///
+/// # Errors
+/// `BadArgument` if the rule is unknown or does not fit the target, or `Host`.
+pub fn declare_rule(db: &Connection, vfs: &dyn Vfs, target: &str, rule: Option<&str>) -> Result<usize> {
+    let Some(rule) = rule else {
+        return Ok(if definition(db, RULES_TABLE)?.is_some() { db.execute(DELETE, [target])? } else { 0 });
+    };
+    let refuse =
+        |reason: String| MergeError::BadArgument(format!("cannot declare a merge rule for {target}: {reason}"));
+    let rule = Rule::parse(rule).map_err(refuse)?;
+    let atomic = Atomic::begin(db, vfs, true)?;
+    let (table, column) = resolve(db, target)?.ok_or_else(|| refuse("there is no such ordinary table".into()))?;
+    rule.check(&table, column).map_err(refuse)?;
+    db.execute_batch(CREATE)?;
+    let changed = db.execute(INSERT, (&table.name, column.to_ascii_lowercase(), rule.kind(), rule.to_string()))?;
+    atomic.commit()?;
+    Ok(changed)
+}
+
+/// Splits a target into its table and its column. Both names may contain dots.
+fn resolve<'t>(db: &Connection, target: &'t str) -> Result<Option<(Table, &'t str)>> {
+    let splits = target.rmatch_indices('.').map(|(at, _)| (&target[..at], &target[at + 1..]));
+    for (table, column) in std::iter::once((target, "")).chain(splits) {
+        if let Some(table) = definition(db, table)? {
+            return Ok(Some((table, column)));
+        }
+    }
+    Ok(None)
+}
+
+/// Reads a table through the connection, because its transaction may have created the table.
+fn definition(db: &Connection, name: &str) -> Result<Option<Table>> {
+    let read = |row: &rusqlite::Row<'_>| {
+        let (name, table_name, root, sql) = (row.get(0)?, row.get(0)?, row.get(1)?, row.get(2)?);
+        Ok(SchemaRow { rowid: 0, kind: "table".into(), name, table_name, root, sql })
+    };
+    let row = db.query_row(DEFINITION, [name], read).optional()?;
+    let table = row.map(|row| Table::from_row(&row, TableKind::Ordinary, Encoding::default()));
+    table.transpose().map_err(MergeError::BadArgument)
+}

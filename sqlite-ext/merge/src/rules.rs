@@ -1,0 +1,181 @@
+//! Reads merge rules. They are rows of `maniac_merge_rules`, an ordinary table, so
+//! that they travel with branches and clones.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use maniac_diff::{list_table, match_tables};
+use maniac_history::{HistoryError, Pieces, schema_of};
+use maniac_sqlite_format::{Affinity, Generated, Schema, Table, TokenKind, tokens};
+use maniac_store::Snapshot;
+
+use crate::conflict::Policy;
+use crate::error::{MergeError, Result};
+use crate::spool::each;
+
+/// The name of the table that holds the rules.
+pub const RULES_TABLE: &str = "maniac_merge_rules";
+
+/// A rule for a column or a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Rule {
+    /// The differences of both sides are added.
+    Sum,
+    /// The larger value wins.
+    Max,
+    /// The smaller value wins.
+    Min,
+    /// The side with the larger value in this column wins.
+    NewestBy(String),
+    /// The rows stay in their clone.
+    Local,
+    /// Our row gets a new id if both sides have inserted a row under one id.
+    Renumber,
+}
+
+impl Rule {
+    /// Parses a rule, or returns the reason why the text is none.
+    pub fn parse(text: &str) -> std::result::Result<Rule, String> {
+        match &tokens(text).unwrap_or_default()[..] {
+            [word] if word.is("sum") => Ok(Rule::Sum),
+            [word] if word.is("max") => Ok(Rule::Max),
+            [word] if word.is("min") => Ok(Rule::Min),
+            [word] if word.is("local") => Ok(Rule::Local),
+            [word] if word.is("renumber") => Ok(Rule::Renumber),
+            [newest, by, column] if newest.is("newest") && by.is("by") && column.can_be_name() => {
+                Ok(Rule::NewestBy(column.unquoted()))
+            }
+            _ => Err(format!("'{text}' is none of 'sum', 'max', 'min', 'newest by COLUMN', 'local' and 'renumber'")),
+        }
+    }
+
+    /// Fails with the reason if the rule does not fit a column, or the table if `column` is empty.
+    pub(crate) fn check(&self, table: &Table, column: &str) -> std::result::Result<(), String> {
+        let find = |name: &str| match table.columns.iter().position(|known| known.name.eq_ignore_ascii_case(name)) {
+            None => Err(format!("{} has no column {name}", table.name)),
+            Some(n) if table.key_position(n) != 0 => Err(format!("{name} is part of the primary key")),
+            Some(n) if table.columns[n].generated != Generated::No => Err(format!("{name} is a generated column")),
+            Some(n) => Ok(&table.columns[n]),
+        };
+        match (self, (!column.is_empty()).then(|| find(column)).transpose()?) {
+            _ if table.name == RULES_TABLE || table.name.starts_with("sqlite_") => Err("the table is internal".into()),
+            (Rule::Sum | Rule::Max | Rule::Min, None) => Err(format!("'{self}' needs a column, as table.column")),
+            (Rule::Local | Rule::Renumber, Some(_)) => Err(format!("'{self}' is a rule for a whole table")),
+            (Rule::Sum, Some(found)) if found.affinity == Affinity::Text => Err(format!("{column} holds text")),
+            (Rule::Renumber, _) if table.rowid_alias.is_none() && !table.key.is_empty() => {
+                Err("its key is not an INTEGER PRIMARY KEY".into())
+            }
+            (Rule::NewestBy(time), _) => find(time).map(drop),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns what the rule decides. A column or a table has at most one rule of each kind.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Rule::Local => "rows",
+            Rule::Renumber => "ids",
+            Rule::Sum | Rule::Max | Rule::Min | Rule::NewestBy(_) => VALUES,
+        }
+    }
+}
+
+const VALUES: &str = "values";
+
+impl fmt::Display for Rule {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Rule::Sum => out.write_str("sum"),
+            Rule::Max => out.write_str("max"),
+            Rule::Min => out.write_str("min"),
+            Rule::Local => out.write_str("local"),
+            Rule::Renumber => out.write_str("renumber"),
+            Rule::NewestBy(column) => match tokens(column).as_deref() {
+                Some([word]) if word.kind == TokenKind::Word && word.text == column => {
+                    write!(out, "newest by {column}")
+                }
+                _ => write!(out, "newest by {}", maniac_sqlite_format::quote_identifier(column)),
+            },
+        }
+    }
+}
+
+/// The rules of a database, by table, column and kind. Names are in lower case, and the column is
+/// empty in a rule for a table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rules(BTreeMap<(String, String, &'static str), Rule>);
+
+impl Rules {
+    /// Reads the rules that a snapshot declares.
+    ///
+    /// # Errors
+    /// `BadRule` for a rule that this release does not know, or `Host`.
+    pub fn read(snapshot: &Snapshot) -> Result<Rules> {
+        let schema = schema_of(snapshot)?;
+        if schema.table(RULES_TABLE).is_none() {
+            return Ok(Rules::default());
+        }
+        let (pairs, mut rows) = (match_tables(&Schema::default(), &schema), Vec::new());
+        for pair in pairs.iter().filter(|pair| pair.new.as_ref().is_some_and(|table| table.name == RULES_TABLE)) {
+            let failed = |source| HistoryError::Diff { version: snapshot.version(), source };
+            let listed = list_table(snapshot, snapshot, pair).map_err(failed)?;
+            for piece in Pieces::Listed(listed, Box::new([snapshot.clone(), snapshot.clone()])) {
+                each(&piece?, |_, insert| {
+                    let mut texts = insert.keyed().values().map(|value| Some(value?.as_str()?.to_owned()));
+                    rows.push(std::array::from_fn(|_| texts.next().flatten().unwrap_or_default()));
+                })?;
+            }
+        }
+        let entry = |[table, column, _, text]: [String; 4]| {
+            let rule = Rule::parse(&text).map_err(|reason| bad_rule(&table, &column, reason))?;
+            Ok(((table.to_ascii_lowercase(), column.to_ascii_lowercase(), rule.kind()), rule))
+        };
+        rows.into_iter().map(entry).collect::<Result<_>>().map(Rules)
+    }
+
+    /// Returns the rules that hold after a merge, which are also those that the merge follows.
+    pub(crate) fn merged(base: &Snapshot, ours: &Snapshot, theirs: &Snapshot, policy: Policy) -> Result<Rules> {
+        // Both sides may have removed an invalid rule.
+        let Rules(base) = match Rules::read(base) {
+            Err(MergeError::BadRule { .. }) => Rules::default(),
+            base => base?,
+        };
+        let (Rules(ours), Rules(theirs)) = (Rules::read(ours)?, Rules::read(theirs)?);
+        let entries = ours.keys().chain(theirs.keys()).filter_map(|key| {
+            let [before, here, there] = [&base, &ours, &theirs].map(|side| side.get(key));
+            let takes_theirs = here == before || there != before && policy == Policy::Theirs;
+            Some((key.clone(), if takes_theirs { there } else { here }?.clone()))
+        });
+        Ok(Rules(entries.collect()))
+    }
+
+    /// Returns true if the table has the rule 'renumber'.
+    pub fn renumbers(&self, table: &str) -> bool {
+        self.get(table, "", Rule::Renumber.kind()).is_some()
+    }
+
+    /// Returns true if the table has the rule 'local'.
+    pub fn is_local(&self, table: &str) -> bool {
+        self.get(table, "", Rule::Local.kind()).is_some()
+    }
+
+    /// Returns the rule for the values of a column: its own, or else that of its table.
+    pub fn of_column(&self, table: &str, column: &str) -> Option<&Rule> {
+        self.get(table, column, VALUES).or_else(|| self.get(table, "", VALUES))
+    }
+
+    /// Returns each rule with its table and its column.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str, &Rule)> {
+        self.0.iter().map(|((table, column, _), rule)| (table.as_str(), column.as_str(), rule))
+    }
+
+    fn get(&self, table: &str, column: &str, kind: &'static str) -> Option<&Rule> {
+        self.0.get(&(table.to_ascii_lowercase(), column.to_ascii_lowercase(), kind))
+    }
+}
+
+/// Returns the error for a stored rule that cannot be followed.
+pub fn bad_rule(table: &str, column: &str, reason: String) -> MergeError {
+    let target = if column.is_empty() { table.to_owned() } else { format!("{table}.{column}") };
+    MergeError::BadRule { target, reason }
+}
