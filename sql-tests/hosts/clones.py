@@ -16,6 +16,7 @@ from polling import eventually
 ORIGIN = os.environ.get("MANIAC_ORIGIN", "origin")
 SETUP = """CREATE TABLE notes(id INTEGER PRIMARY KEY AUTOINCREMENT, token TEXT, a, b);
 CREATE TABLE replies(id INTEGER PRIMARY KEY, note INTEGER REFERENCES notes, token TEXT);
+SELECT maniac_merge_rule('notes', 'renumber'), maniac_merge_rule('replies', 'renumber');
 INSERT INTO notes(token) VALUES ('one'), ('two'), ('three');"""
 
 
@@ -57,7 +58,6 @@ def round_trip():
     assert call(hub, "push")["bytes"] < 50_000
     fails(lambda: call(laptop, "push"), "pull first")
     assert rows(laptop, "SELECT commits, has_unpushed, has_unmerged FROM maniac_origin") == [(2, 1, 1)]
-    fails(lambda: call(laptop, "pull", "keep ids"), "conflict")
     assert call(laptop, "pull")["renumbered"] == {"notes": {"4": 5}}
     call(laptop, "push")
     assert call(hub, "pull")["rows"] is None
@@ -95,6 +95,19 @@ def errors():
     assert_same(laptop, hub)
 
 
+def declared_renumbering():
+    hub, laptop = publish(SETUP + "CREATE TABLE goods(id INTEGER PRIMARY KEY, name); CREATE TABLE sales(what)"), clone("laptop")
+    for db, name in (hub, "hub"), (laptop, "laptop"):
+        db.executescript(f"INSERT INTO notes(token) VALUES ('{name}'); INSERT INTO goods VALUES (7, '{name}'); INSERT INTO sales VALUES ('tea')")
+    call(hub, "push")
+    fails(lambda: call(laptop, "pull"), "SELECT maniac_merge_rule('goods', 'renumber')")
+    assert rows(laptop, "SELECT table_name, key FROM maniac_conflicts") == [("goods", '{"id":7}')]
+    assert call(laptop, "pull", "ours, dry run")["renumbered"] == {"notes": {"4": 5}}
+    laptop.execute("SELECT maniac_merge_rule('goods', 'renumber')")
+    assert call(laptop, "pull")["renumbered"] == {"goods": {"7": 8}, "notes": {"4": 5}}
+    assert value(laptop, "SELECT count(*) FROM sales") == 2
+
+
 def limits_of_renumbering():
     hub = publish(SETUP + """CREATE TABLE sales(what); CREATE TABLE codes(id INTEGER PRIMARY KEY, code UNIQUE);
         CREATE TABLE single(id INTEGER PRIMARY KEY CHECK (id = 1), v); CREATE TABLE parent(id INTEGER PRIMARY KEY, v);
@@ -107,12 +120,12 @@ def limits_of_renumbering():
         laptop.executescript(sql.format("'laptop'"))
 
     diverge("INSERT INTO sales VALUES ('tea'); INSERT INTO codes VALUES (NULL, NULL); CREATE TABLE seeds(id INTEGER PRIMARY KEY); INSERT INTO seeds VALUES (1)")
-    call(laptop, "pull")
+    call(laptop, "pull", "renumber")
     assert [value(laptop, f"SELECT count(*) FROM {table}") for table in ("sales", "codes", "seeds")] == [2, 2, 1]
-    for table, advice in ("single", "keep ids"), ("parent", "'ours' or 'theirs'"):
+    for table, advice in ("single", "without the rule"), ("parent", "'ours' or 'theirs'"):
         diverge(f"INSERT INTO {table} VALUES (1, {{}})")
-        fails(lambda: call(laptop, "pull"), advice)
-        call(laptop, "pull", "theirs, keep ids")
+        fails(lambda: call(laptop, "pull", "renumber"), advice)
+        call(laptop, "pull", "theirs")
     diverge("INSERT INTO notes(token) VALUES ({})")
     call(laptop, "branch_create", "draft")
     fails(lambda: call(laptop, "pull"), '"draft" has it too')

@@ -9,7 +9,7 @@ fn changes_travel_in_both_directions() {
 
 #[test]
 fn wrong_origins_and_keys_are_refused() {
-    run_cases("clones.py", &["errors", "encryption", "limits_of_renumbering"]);
+    run_cases("clones.py", &["errors", "encryption", "declared_renumbering", "limits_of_renumbering"]);
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn outcome(db: &Connection, merged: Result<Merged, MergeError>) -> String {
 }
 
 fn options(words: &str) -> Options {
-    Options::parse(Some(words), false).unwrap()
+    Options::parse(Some(words)).unwrap()
 }
 
 /// Our script, their script, `on_conflict`, and the outcome.

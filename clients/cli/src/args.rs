@@ -510,9 +510,9 @@ pub struct Pull {
     pub store: PathBuf,
     #[command(flatten)]
     pub policy: Policy,
-    /// Report a conflict if both sides inserted one id, instead of giving the local row a new id
+    /// Give the local row a new id if both sides inserted one id, as if all tables had that rule
     #[arg(long)]
-    pub keep_ids: bool,
+    pub renumber: bool,
     /// Fetch, but only report what the merge would do
     #[arg(long)]
     pub dry_run: bool,
@@ -536,9 +536,6 @@ pub struct SyncArgs {
     pub interval: String,
     #[command(flatten)]
     pub policy: Policy,
-    /// Report a conflict if both sides inserted one id, instead of giving the local row a new id
-    #[arg(long)]
-    pub keep_ids: bool,
 }
 
 #[derive(clap::Args)]

@@ -28,7 +28,7 @@ pub fn clone(context: &Context, args: CloneArgs) -> Result {
 
 pub fn pull(context: &Context, args: &Pull) -> Result {
     let session = open(context, &args.store)?;
-    let options = args.policy.with(&[(args.keep_ids, "keep ids"), (args.dry_run, "dry run")]);
+    let options = args.policy.with(&[(args.renumber, "renumber"), (args.dry_run, "dry run")]);
     merge::report(context, &session, "Pulled", args.dry_run, session.json("SELECT maniac_pull(?)", [options]))
 }
 
@@ -46,7 +46,7 @@ pub fn push(context: &Context, args: Push) -> Result {
 /// Syncs until a signal arrives, and reports each new error on standard error.
 pub fn run(context: &Context, args: &SyncArgs) -> Result {
     let session = open(context, &args.store)?;
-    session.value("SELECT maniac_sync(?, ?)", [&args.interval, &args.policy.with(&[(args.keep_ids, "keep ids")])])?;
+    session.value("SELECT maniac_sync(?, ?)", [&args.interval, &args.policy.with(&[])])?;
     eprintln!("maniac: info: syncing {} every {}", args.store.display(), args.interval);
     let mut reported = Value::Null;
     while signals::sleep(STATUS_INTERVAL).is_ok() {

@@ -3,8 +3,11 @@
 //! In each function, `db` has `branch` open as `main`, and has no open transaction.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use maniac_base::{PageSource, Version};
+use maniac_history::schema_of;
+use maniac_sqlite_format::Table;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{Atomic, Branch};
 use maniac_store::{MergeBases, Snapshot, VersionRef};
@@ -19,7 +22,7 @@ use crate::apply::{constraints, virtual_tables};
 use crate::conflict::{Conflict, Policy, Resolution};
 use crate::error::{MergeError, Result};
 use crate::fast_forward::fast_forward;
-use crate::options::Options;
+use crate::options::{Options, Renumbers};
 use crate::outcome::{Applied, Merged};
 use crate::planner::{Constraints, MergeOptions, MergePlan, merge_plan};
 use crate::review::keep_for_review;
@@ -83,8 +86,8 @@ pub fn merge_rows(db: &Connection, branch: &Branch, source: Source<'_>, options:
     // Take the write lock first, so that no commit falls between the comparison and the merge.
     let atomic = Atomic::begin(db, branch.vfs, true)?;
     let ours = &branch.vfs.snapshot(db)?;
-    let constraints = options.renumbers.then(|| constraints::read(db)).transpose()?;
-    let sides = Sides::new(source, ours.clone(), options, constraints)?;
+    let mut sides = Sides::new(source, ours.clone(), options)?;
+    sides.read_constraints(db)?;
     let mut merged = sides.summary();
     let mut merge = RowMerge { db, guard, atomic, sides, prepared: None };
     let trial = Savepoint::begin(db)?;
@@ -119,14 +122,27 @@ pub struct Sides<'m> {
 }
 
 impl<'m> Sides<'m> {
-    pub fn new(
-        source: Source<'m>,
-        ours: Snapshot,
-        options: &'m Options,
-        constraints: Option<Constraints>,
-    ) -> Result<Sides<'m>> {
+    pub fn new(source: Source<'m>, ours: Snapshot, options: &'m Options) -> Result<Sides<'m>> {
         let (bases, theirs) = source.resolve(&ours)?;
-        Ok(Sides { source, bases, ours, theirs, options, constraints })
+        Ok(Sides { source, bases, ours, theirs, options, constraints: None })
+    }
+
+    /// Enables renumbering for the tables that the rules or the options name.
+    fn read_constraints(&mut self, db: &Connection) -> Result<()> {
+        let (rules, is_pull) = (self.rules(self.options.policy)?, matches!(self.source, Source::Origin));
+        let is_renumbered = |table: &&Arc<Table>| match self.options.renumbers {
+            // Nothing refers to a row without a key, and two devices may well record equal events.
+            Renumbers::Declared => rules.renumbers(&table.name) || is_pull && table.key.is_empty(),
+            Renumbers::All => true,
+            Renumbers::Nothing => false,
+        };
+        let schema = schema_of(&self.ours)?;
+        let tables =
+            HashSet::from_iter(schema.tables.iter().filter(is_renumbered).map(|table| table.name.to_ascii_lowercase()));
+        if !tables.is_empty() {
+            self.constraints = Some(Constraints { renumbered: tables, ..constraints::read(db)? });
+        }
+        Ok(())
     }
 
     /// Returns the result of a merge that has changed nothing yet.

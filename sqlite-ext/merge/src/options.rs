@@ -6,14 +6,22 @@ use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
 use crate::planner::{Rename, Scope};
 
+/// The tables in which a row gets a new id if both sides have inserted a row under one id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Renumbers {
+    /// Those with the rule 'renumber'.
+    Declared,
+    /// All tables, as the option 'renumber' asks.
+    All,
+    /// No table, because their rows may be copies of ours.
+    Nothing,
+}
+
 /// The caller's choices for a merge.
 #[derive(Clone)]
 pub struct Options {
     pub(crate) policy: Policy,
-    /// True to give our row a new id if both sides inserted a row under one automatic id.
-    pub(crate) renumbers: bool,
-    /// True if the caller has asked for that, and it is not just the default.
-    pub(crate) insists_on_renumbering: bool,
+    pub(crate) renumbers: Renumbers,
     /// True to report the result without changing anything.
     pub is_dry_run: bool,
     pub(crate) renames: Vec<Rename>,
@@ -24,26 +32,25 @@ pub struct Options {
 }
 
 impl Options {
-    /// Parses `on_conflict`, a list of words such as 'theirs, dry run'. `renumbers` is the default.
+    /// Parses `on_conflict`, a list of words such as 'theirs, dry run'.
     ///
     /// # Errors
     /// `BadArgument` for an unknown word, or for several policies.
-    pub fn parse(text: Option<&str>, mut renumbers: bool) -> Result<Options> {
-        let (mut policies, mut is_dry_run, mut insists_on_renumbering) = (Vec::new(), false, false);
+    pub fn parse(text: Option<&str>) -> Result<Options> {
+        let (mut policies, mut is_dry_run, mut renumbers) = (Vec::new(), false, Renumbers::Declared);
         let mut allows_several = false;
         for word in text.into_iter().flat_map(|text| text.split(',')) {
             match word.trim().to_ascii_lowercase().as_str() {
                 "abort" => policies.push(Policy::Abort),
                 "theirs" => policies.push(Policy::Theirs),
                 "ours" => policies.push(Policy::Ours),
-                "renumber" => (renumbers, insists_on_renumbering) = (true, true),
-                "keep ids" => (renumbers, insists_on_renumbering) = (false, false),
+                "renumber" => renumbers = Renumbers::All,
                 "dry run" => is_dry_run = true,
                 "several" => allows_several = true,
                 other => {
                     return Err(MergeError::BadArgument(format!(
-                        "on_conflict must be 'abort', 'ours' or 'theirs', not '{other}'; it can also list 'renumber', \
-                         'keep ids' and 'dry run', with commas"
+                        "on_conflict must be 'abort', 'ours' or 'theirs', not '{other}'; it can also list 'renumber' \
+                         and 'dry run', with commas"
                     )));
                 }
             }
@@ -56,7 +63,6 @@ impl Options {
         Ok(Options {
             policy: policies.pop().unwrap_or(Policy::Abort),
             renumbers,
-            insists_on_renumbering,
             is_dry_run,
             renames: Vec::new(),
             allows_several,

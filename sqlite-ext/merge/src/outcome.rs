@@ -57,7 +57,10 @@ impl Merged {
     /// # Errors
     /// `Conflicts` if the merge was rolled back.
     pub fn outcome(&self) -> Result<Option<u64>> {
-        let rows = self.applied.outcome(&advice(&self.applied.conflicts, &self.viable_policies))?;
+        let mut advice = advice(&self.applied.conflicts, &self.viable_policies);
+        let mut of_rows = self.applied.conflicts.iter().filter(|conflict| conflict.kind == Kind::Both);
+        advice.extend(of_rows.find_map(|conflict| Some(format!("; {}", conflict.reason.as_ref()?))));
+        let rows = self.applied.outcome(&advice)?;
         Ok((!self.is_fast_forward).then_some(rows))
     }
 }

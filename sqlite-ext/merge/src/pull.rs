@@ -9,7 +9,7 @@ use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
 use crate::error::{MergeError, Result};
 use crate::merge::{Source, merge_rows};
-use crate::options::Options;
+use crate::options::{Options, Renumbers};
 use crate::outcome::Merged;
 
 /// A sync pulls this often before it gives up, if other clones keep pushing first.
@@ -21,8 +21,10 @@ const MAX_ATTEMPTS: usize = 5;
 /// `Sync` if the fetch fails, or an error of [`merge`](crate::merge()).
 pub fn pull(db: &Connection, main: &Branch, origin: &Origin<'_>, options: &Options) -> Result<Merged> {
     let tracking = origin.fetch().map_err(MergeError::Sync)?;
-    let renumbers = options.insists_on_renumbering
-        || options.renumbers && !origin.has_commits_of_copy().map_err(MergeError::Sync)?;
+    let renumbers = match options.renumbers {
+        Renumbers::Declared if origin.has_commits_of_copy().map_err(MergeError::Sync)? => Renumbers::Nothing,
+        asked => asked,
+    };
     let options = Options { renumbers, ..options.clone() };
     let merged = merge_fetched(db, main, &tracking, &options, origin.should_continue)?;
     if !options.is_dry_run && !merged.applied.rolled_back {

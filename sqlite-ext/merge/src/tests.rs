@@ -7,22 +7,21 @@ use maniac_system_sqlite::{database, rows};
 use crate::Policy::{Abort, Ours, Theirs};
 use crate::apply::engine::Engine;
 use crate::apply::foreign_keys::Violations;
+use crate::options::Renumbers::{All, Declared};
 use crate::spool::Spool;
 use crate::{Applied, Conflict, Kind, Merged, Options};
 
 #[test]
 fn options_are_a_list_of_words() {
-    for (words, renumbers, expected) in [
-        (None, false, Some((Abort, false, false))),
-        (None, true, Some((Abort, true, false))),
-        (Some(" Theirs , DRY RUN"), false, Some((Theirs, false, true))),
-        (Some("ours,renumber"), false, Some((Ours, true, false))),
-        (Some("keep ids"), true, Some((Abort, false, false))),
-        (Some("ours, theirs"), false, None),
-        (Some("replace"), false, None),
-        (Some(""), false, None),
+    for (words, expected) in [
+        (None, Some((Abort, Declared, false))),
+        (Some(" Theirs , DRY RUN"), Some((Theirs, Declared, true))),
+        (Some("ours,renumber"), Some((Ours, All, false))),
+        (Some("ours, theirs"), None),
+        (Some("replace"), None),
+        (Some(""), None),
     ] {
-        let options = Options::parse(words, renumbers).ok();
+        let options = Options::parse(words).ok();
         assert_eq!(
             options.map(|options| (options.policy, options.renumbers, options.is_dry_run)),
             expected,

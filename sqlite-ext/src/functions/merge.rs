@@ -29,7 +29,7 @@ pub fn apply(context: &Context<'_>) -> Result<i64> {
 pub fn merge(context: &Context<'_>) -> Result<String> {
     let (source, words, renames): (String, _, _) = (context.get(0)?, optional(context, 1)?, optional(context, 2)?);
     with_own_transaction(context, "maniac_merge", |db, branch| {
-        let options = Options::parse(words.as_deref(), false)?.with_renames(renames.as_deref())?;
+        let options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
         report(db, maniac_merge::merge(db, &branch, &source, &options)?).map(to_json)
     })
 }
@@ -45,7 +45,7 @@ pub fn rule(context: &Context<'_>) -> Result<i64> {
 pub fn revert(context: &Context<'_>) -> Result<String> {
     let (version, words) = (context.get(0)?, optional(context, 1)?);
     with_own_transaction(context, "maniac_revert", |db, branch| {
-        let options = Options::parse(words.as_deref(), false)?;
+        let options = Options::parse(words.as_deref())?;
         report(db, maniac_merge::revert(db, &branch, version, &options)?).map(to_json)
     })
 }

@@ -38,7 +38,7 @@ pub fn clone(context: &Context<'_>) -> Result<i64> {
 pub fn pull(context: &Context<'_>) -> Result<String> {
     let (words, renames) = (optional(context, 0)?, optional(context, 1)?);
     with_own_transaction(context, "maniac_pull", |db, branch| {
-        let options = Options::parse(words.as_deref(), true)?.with_renames(renames.as_deref())?;
+        let options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
         let (main, should_continue, progress) = (only_main(branch)?, should_continue(context)?, progress("pulled"));
         let origin = Origin::open(&PROCESS, &main.store, Location::of(&main.store)?, &should_continue, &progress)?;
         let mut summary = report(db, maniac_merge::pull(db, &main, &origin, &options)?)?;
@@ -71,7 +71,7 @@ pub fn push(context: &Context<'_>) -> Result<String> {
 pub fn background(context: &Context<'_>) -> Result<Option<String>> {
     let (interval, words) = (optional(context, 0)?, optional(context, 1)?);
     with_own_transaction(context, "maniac_sync", |db, branch| {
-        let options = Options::parse(words.as_deref(), true)?;
+        let options = Options::parse(words.as_deref())?;
         if options.is_dry_run {
             return Err(VfsError::input("maniac_sync has no dry run; use maniac_pull('dry run')"));
         }

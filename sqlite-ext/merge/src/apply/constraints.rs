@@ -28,6 +28,7 @@ pub fn read(db: &Connection) -> rusqlite::Result<Constraints> {
     Ok(Constraints {
         foreign_keys: ForeignKey::all(db, "main")?.into_iter().flat_map(references).collect(),
         unique_keys: db.prepare(UNIQUE_KEYS)?.query_map([], unique_key)?.collect::<rusqlite::Result<_>>()?,
+        ..Constraints::default()
     })
 }
 

@@ -44,7 +44,7 @@ pub fn execute_plan(
     engine.run(&plan.renumbering)?;
     if !engine.conflicts.is_empty() {
         applied.rolled_back = true;
-        let reason = Some("a row cannot take a new id; add 'keep ids' to on_conflict".to_owned());
+        let reason = Some("a row cannot take a new id; merge without the rule or the option 'renumber'".to_owned());
         applied
             .conflicts
             .extend(engine.conflicts.drain(..).map(|conflict| Conflict { reason: reason.clone(), ..conflict }));

@@ -265,6 +265,9 @@ fn plan_from(
         is_revert,
     };
     rows::plan(&sides, &mut plan)?;
+    if scope.is_none() {
+        renumbering::explain_collisions(&lineages, renumber, &mut plan.conflicts);
+    }
     later_writes::add_conflicts(&mut plan.conflicts, contested);
     for (lineage, decision) in lineages.iter().zip(&decisions) {
         plan.tables.tables.extend(decision.merged.iter().map(|merged| merged.table.clone()));

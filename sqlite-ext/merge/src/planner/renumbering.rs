@@ -3,18 +3,19 @@
 //! The new id reaches every column that refers to the old one. Such values occur only in rows that
 //! our side has written, so it suffices to rewrite our changeset.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use maniac_base::Value;
 use maniac_changeset::{Change, Op, Record, TableHeader, Target, push_value};
-use maniac_history::HistoryError;
+use maniac_history::{HistoryError, sql_literal};
 use maniac_sqlite_format::{Database, Schema, Table};
 use maniac_store::Snapshot;
 
-use super::lineages::Lineage;
+use super::lineages::{Lineage, SideTable};
 use super::plan::{Index, IndexStep, MergePlan, Renumbered};
 use super::settings;
 use super::virtual_tables::{Content, mentions, virtual_tables};
+use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
 use crate::key_filter::KeyFilter;
 use crate::spool::{Spool, each};
@@ -34,9 +35,15 @@ pub struct Constraints {
     pub foreign_keys: Vec<Reference>,
     /// The table and the columns of each unique index.
     pub unique_keys: Vec<(String, Vec<String>)>,
+    /// The tables whose rows may get new ids.
+    pub renumbered: HashSet<String>,
 }
 
 impl Constraints {
+    pub(super) fn renumbers(&self, lineage: &Lineage) -> bool {
+        lineage.lowercase_name().is_some_and(|name| self.renumbered.contains(&name))
+    }
+
     /// Returns true if a unique index of `table` would not allow a second copy of `row`.
     fn is_unique(&self, table: &Table, row: Record<'_>) -> bool {
         let columns = table.changeset_columns().zip(row.fields());
@@ -53,6 +60,7 @@ impl Constraints {
             .iter()
             .all(|side| side.as_ref().is_some_and(|side| side.columns.is_some()));
         is_inherited
+            && self.renumbers(lineage)
             && !lineage.is_virtual()
             && !lineage.is_shadow()
             && !self.unique_keys.iter().any(|(name, _)| lineage.lowercase_name().as_ref() == Some(name))
@@ -184,7 +192,7 @@ impl Inputs<'_> {
         let ours = Self::inserts_like(self.base_to_ours, self.base_to_theirs)?;
         let theirs = Self::inserts_like(self.base_to_theirs, self.base_to_ours)?;
         let mut tables = Vec::new();
-        for lineage in self.lineages {
+        for lineage in self.lineages.iter().filter(|lineage| self.constraints.renumbers(lineage)) {
             tables.extend(self.collisions(lineage, [&ours, &theirs])?);
         }
         // Rows that are equal may differ once their parents have been renumbered.
@@ -307,6 +315,23 @@ impl Inputs<'_> {
             .iter()
             .filter(|row| row.kind == "trigger" && row.table_name.eq_ignore_ascii_case(&table.name));
         triggers.any(|row| row.sql.as_deref().is_some_and(|sql| mentions(sql, index)))
+    }
+}
+
+/// Adds the remedy to the conflicts of rows that both sides have inserted under one id.
+pub fn explain_collisions(lineages: &[Lineage], constraints: Option<&Constraints>, conflicts: &mut [Conflict]) {
+    for lineage in lineages.iter().filter(|lineage| !constraints.is_some_and(|known| known.renumbers(lineage))) {
+        let Some(SideTable { table, .. }) = lineage.theirs.as_ref().filter(|_| !lineage.is_virtual()) else { continue };
+        let collides =
+            |row: &&mut Conflict| row.kind == Kind::Both && row.op == Some(Op::Insert) && row.table == table.name;
+        for conflict in conflicts.iter_mut().filter(collides).filter(|_| table.rowid_alias.is_some()) {
+            conflict.reason = Some(format!(
+                "both sides inserted a row into \"{}\" under one id (to keep both, give one another id; or, if only \
+                 foreign keys hold these ids, run SELECT maniac_merge_rule({}, 'renumber'))",
+                table.name,
+                sql_literal(&Value::text(&table.name))
+            ));
+        }
     }
 }
 

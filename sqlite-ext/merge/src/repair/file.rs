@@ -97,7 +97,7 @@ impl Repair {
         let current = || {
             check_indexes(db, &file)?;
             catch_up()?;
-            Sides::new(self.source(), main.head()?, &self.options, None)
+            Sides::new(self.source(), main.head()?, &self.options)
         };
         let (mut is_optimistic, mut locked) = (policy == Policy::Abort, Duration::ZERO);
         loop {

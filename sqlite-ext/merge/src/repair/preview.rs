@@ -40,8 +40,7 @@ impl Preview {
     /// Fails as a merge does.
     pub fn new(mut repair: Repair, ours: &Snapshot, is_script: bool) -> Result<(Preview, Applied)> {
         repair.options.scope.get_or_insert_default().is_script = is_script;
-        let (sides, policy) =
-            (Sides::new(repair.source(), ours.clone(), &repair.options, None)?, repair.options.policy);
+        let (sides, policy) = (Sides::new(repair.source(), ours.clone(), &repair.options)?, repair.options.policy);
         let mut plan = sides.plan(policy, &HashSet::new())?;
         let misplaced = misplaced(&to_snapshot(ours)?, &sides.theirs, &plan, policy)?;
         plan.refusals.extend(misplaced);

@@ -11,7 +11,7 @@ use crate::apply::guard::Settings;
 use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
 use crate::merge::{Source, merge_rows};
-use crate::options::Options;
+use crate::options::{Options, Renumbers};
 use crate::outcome::Merged;
 use crate::planner::Scope;
 
@@ -56,7 +56,7 @@ impl Repair {
                 _ => return invalid(format!("the request's field \"{name}\" is unknown, or has the wrong type")),
             }
         }
-        let mut options = Options::parse(words.as_deref(), false)?;
+        let mut options = Options::parse(words.as_deref())?;
         let is_of_file = branch.id == BranchId::MAIN && branch.store.followed_file().path()?.is_some();
         if versions.is_some() == merged.is_some() {
             return invalid(USAGE);
@@ -64,7 +64,7 @@ impl Repair {
             return invalid("this branch follows no file: use maniac_merge");
         } else if scope.key.is_some() && scope.table.is_none() {
             return invalid("a key needs its table");
-        } else if options.renumbers {
+        } else if options.renumbers == Renumbers::All {
             return invalid("a repair cannot renumber rows, because the application may be using their ids");
         } else if options.policy == Policy::Theirs && !scope.counters.is_empty() {
             return invalid("the policy 'theirs' restores whole rows, so it cannot be combined with counters");
