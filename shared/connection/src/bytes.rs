@@ -2,12 +2,16 @@
 
 use maniac_base::{PageError, PageNo, PageSource};
 
-pub(crate) fn length(pages: &dyn PageSource) -> u64 {
+/// Returns the size of the database in bytes.
+pub fn length(pages: &dyn PageSource) -> u64 {
     pages.page_size() as u64 * u64::from(pages.page_count())
 }
 
 /// Fills `out` from byte `offset`. Returns false for a short read, whose remainder is zero-filled.
-pub(crate) fn read(pages: &dyn PageSource, out: &mut [u8], offset: u64) -> Result<bool, PageError> {
+///
+/// # Errors
+/// Fails if a page is unavailable or corrupt.
+pub fn read(pages: &dyn PageSource, out: &mut [u8], offset: u64) -> Result<bool, PageError> {
     let (size, count) = (pages.page_size(), pages.page_count());
     let mut done = 0;
     while done < out.len() {

@@ -8,7 +8,7 @@
 
 #![warn(missing_docs)]
 mod branch_writer;
-mod bytes;
+pub mod bytes;
 mod capture;
 mod commit;
 mod committer;

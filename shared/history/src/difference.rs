@@ -80,7 +80,7 @@ fn compare_pages<T>(
 /// returns `None` if that entry is pruned or corrupt, because the pages can still be compared.
 fn logged(from: &Snapshot, to: &Snapshot) -> Option<Difference> {
     let (branch, version) = (to.branch(), to.version());
-    if from.branch() != branch || from.version() >= version {
+    if from.branch() != branch || from.version() >= version || from.is_draft() || to.is_draft() {
         return None;
     }
     let entry = to.store().entries(branch, Version(version.0 - 1)).ok()?.up_to(version).next()?.ok()?;

@@ -34,6 +34,9 @@ impl Span {
     /// Returns `None` if a transaction is pruned or has no stored changeset, or if reading the log
     /// would cost more than comparing all tables.
     pub fn between(from: &Snapshot, to: &Snapshot) -> Option<Span> {
+        if from.is_draft() || to.is_draft() {
+            return None;
+        }
         let parted = from.fork_point(to);
         let objects = Database::open(from).ok()??.last_rowid(PageNo(1)).ok()??;
         let mut left = TABLE * objects.unsigned_abs() + PAGE * u64::from(from.page_count());

@@ -84,6 +84,7 @@ pub use entries::{Entries, Entry, Unreadable};
 pub use error::StoreError;
 pub use followed_file::FollowedFile;
 pub use fsck::{Fsck, FsckIssue, fsck};
+pub use index::{MAX_BASE_DEPTH, Parents};
 pub use key_rotation::KeyRotation;
 pub use limits::Limits;
 pub use lock::{Task, TaskLock};
@@ -102,7 +103,7 @@ pub use replication::upload_state::{Remote, RemoteSetting, UploadProgress, Uploa
 pub use retention::{Retention, Tag};
 pub use settings::Settings;
 pub use size_limits::SizeLimits;
-pub use snapshot::{MergeBases, Snapshot};
+pub use snapshot::{Draft, MergeBases, Snapshot};
 pub use space_guard::{SpaceClaim, SpaceGuard};
 pub use staging::check_staging;
 pub use status::{HistoryStatus, Status};

@@ -6,6 +6,7 @@
 #![warn(missing_docs)]
 
 mod branch;
+mod draft;
 mod error;
 mod foreign_key;
 mod messages;
@@ -15,6 +16,7 @@ mod transaction;
 mod values;
 
 pub use branch::{Branch, Vfs};
+pub use draft::{DraftFile, edit_draft};
 pub use error::HostError;
 pub use foreign_key::ForeignKey;
 pub use messages::{Cause, error_in_object, is_constraint, is_refusal};

@@ -9,6 +9,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 
+use crate::draft::DraftFile;
 use crate::error::Result;
 
 /// The branches with this prefix belong to migrations and clones, and are read-only for users.
@@ -17,11 +18,15 @@ pub const RESERVED_PREFIX: &str = "maniac/";
 pub const INTERNAL: &str = "_maniac_internal";
 const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Opens a read-only connection to a snapshot.
+/// Opens a connection for reading a snapshot.
 ///
 /// # Errors
-/// Fails if its branch was dropped, or its version pruned.
+/// Fails if its version was pruned.
 pub fn to_snapshot(snapshot: &Snapshot) -> Result<Connection> {
+    // No URI names a draft, or a merge base on a dropped branch.
+    if snapshot.is_draft() || snapshot.store().refs().branch_by_id(snapshot.branch()).is_err() {
+        return Ok(DraftFile::open(snapshot)?.0);
+    }
     open(snapshot.store(), snapshot.branch(), &format!("at={}", snapshot.version()))
 }
 

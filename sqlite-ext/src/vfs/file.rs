@@ -3,6 +3,8 @@
 use std::ffi::{CStr, c_char, c_int, c_void};
 
 use maniac_base::Kind;
+use maniac_connection::{ConnectionError, bytes};
+use maniac_sqlite_host::DraftFile;
 use rusqlite::ffi;
 
 use super::database::Pragma;
@@ -14,6 +16,7 @@ use crate::session::Session;
 
 pub enum OpenFile {
     Database(Box<Session>),
+    Draft(DraftFile),
     Journal(Journal),
 }
 
@@ -41,7 +44,7 @@ pub unsafe fn session_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Ses
         }
         match &mut *(*file.cast::<FileHandle>()).file {
             OpenFile::Database(session) => Some(session),
-            OpenFile::Journal(_) => None,
+            OpenFile::Draft(_) | OpenFile::Journal(_) => None,
         }
     }
 }
@@ -129,6 +132,7 @@ unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, out: *mut c_void, amount
                     }
                     read?
                 }
+                OpenFile::Draft(draft) => bytes::read(&*draft.pages(), out, offset).map_err(ConnectionError::from)?,
                 OpenFile::Journal(journal) => {
                     let n = journal.read(out, offset as usize).map_err(spill_error)?;
                     out[n..].fill(0);
@@ -148,6 +152,7 @@ unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, bytes: *const c_void, a
         on_file(file, |file| {
             match file {
                 OpenFile::Database(session) => session.database.connection.write(bytes, offset)?,
+                OpenFile::Draft(draft) => draft.pages().write(bytes, offset)?,
                 OpenFile::Journal(journal) => journal.write(bytes, offset as usize).map_err(spill_error)?,
             }
             Ok(ffi::SQLITE_OK)
@@ -161,6 +166,7 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: i64) -> c_int 
         on_file(file, |file| {
             match file {
                 OpenFile::Database(session) => session.database.connection.truncate(size as u64)?,
+                OpenFile::Draft(draft) => draft.pages().truncate(size as u64),
                 OpenFile::Journal(journal) => journal.truncate(size as usize),
             }
             Ok(ffi::SQLITE_OK)
@@ -180,6 +186,7 @@ unsafe extern "C" fn file_size(file: *mut ffi::sqlite3_file, size: *mut i64) -> 
         on_file(file, |file| {
             *size = match file {
                 OpenFile::Database(session) => session.database.connection.size()? as i64,
+                OpenFile::Draft(draft) => bytes::length(&*draft.pages()) as i64,
                 OpenFile::Journal(journal) => journal.len() as i64,
             };
             Ok(ffi::SQLITE_OK)

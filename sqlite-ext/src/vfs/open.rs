@@ -4,6 +4,7 @@ use std::ffi::{CStr, CString, c_char, c_int};
 use std::path::PathBuf;
 
 use maniac_disk::os::path_from_bytes;
+use maniac_sqlite_host::DraftFile;
 use rusqlite::ffi;
 
 use super::database::PROCESS;
@@ -76,7 +77,10 @@ pub unsafe extern "C" fn open(
         }
         let code = contain(ErrorSlot::of_thread, || {
             let mut connection = std::ptr::null_mut();
-            let opened = if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
+            let opened = if let Some(draft) = DraftFile::take_opening() {
+                private_cache::opened(b"");
+                OpenFile::Draft(draft)
+            } else if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
                 let whole = CStr::from_ptr(name).to_bytes();
                 // If URIs are disabled, the parameters are still part of the name.
                 let plain = forwards_plain_files(vfs).then(|| PlainName::parse(whole)).flatten();
@@ -104,15 +108,17 @@ pub unsafe extern "C" fn open(
                 OpenFile::Database(Box::new(session?))
             } else {
                 let file = ffi::sqlite3_database_file_object(name);
-                let Session { database, .. } =
-                    session_of(file).ok_or_else(|| VfsError::input("a journal without its database").on_opening())?;
+                let database = (!file.is_null() && (*file).pMethods == &raw const METHODS)
+                    .then(|| &*(*file.cast::<FileHandle>()).file);
+                let (store, journalled) = match database {
+                    Some(OpenFile::Database(session)) => {
+                        (session.database.store().clone(), session.database.connection.journalled())
+                    }
+                    Some(OpenFile::Draft(draft)) => (draft.pages().base().store().clone(), Default::default()),
+                    _ => return Err(VfsError::input("a journal without its database").on_opening()),
+                };
                 connection = (*file.cast::<FileHandle>()).connection;
-                let store = database.store();
-                OpenFile::Journal(Journal::new(
-                    store.path().to_owned(),
-                    store.is_encrypted(),
-                    database.connection.journalled(),
-                ))
+                OpenFile::Journal(Journal::new(store.path().to_owned(), store.is_encrypted(), journalled))
             };
             if !out_flags.is_null() {
                 let read_only =

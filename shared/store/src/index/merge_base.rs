@@ -4,7 +4,7 @@
 //! with the sides that have reached it. A version that both have reached is a base. Its ancestors
 //! are marked as superseded, and the search ends when a side has no other versions left.
 
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use maniac_base::{BranchId, Version};
 use rustc_hash::FxHashMap;
@@ -13,6 +13,31 @@ use super::Index;
 
 /// A branch at a version.
 pub type Point = (BranchId, Version);
+
+/// Several merge bases are merged from their own bases, which are kept to this many levels.
+pub const MAX_BASE_DEPTH: usize = 64;
+
+/// The predecessors of a node in a graph of versions.
+#[derive(Clone, Copy, Debug)]
+pub enum Parents {
+    /// The graph begins here.
+    None,
+    /// Commits of the node's branch, none of them a merge, lead here from this node.
+    Commits((Version, BranchId)),
+    /// The node is a merge: the branch before it, and the source. One may be outside the graph.
+    Merge([(Version, BranchId); 2]),
+}
+
+impl Parents {
+    /// Returns the predecessors.
+    pub fn nodes(&self) -> &[(Version, BranchId)] {
+        match self {
+            Parents::None => &[],
+            Parents::Commits(from) => std::slice::from_ref(from),
+            Parents::Merge(both) => both,
+        }
+    }
+}
 
 const ONE: u8 = 1;
 const OTHER: u8 = 2;
@@ -32,13 +57,13 @@ enum Step {
 
 impl Index {
     /// Returns the merge bases, newest first. There is at least one. There are several if both
-    /// sides have merged the same independent branches.
-    pub fn merge_bases(&self, one: Point, other: Point) -> Vec<Point> {
+    /// sides have merged the same independent branches. `others` stands for a merge of them all.
+    pub fn merge_bases(&self, one: Point, others: &[Point]) -> Vec<Point> {
         let mark = |point, marks| {
             let (branch, version) = self.owner(point);
             (version, Step::Mark(marks), branch)
         };
-        let mut steps = BinaryHeap::from([mark(one, ONE), mark(other, OTHER)]);
+        let mut steps = BinaryHeap::from_iter(others.iter().map(|other| mark(*other, OTHER)).chain([mark(one, ONE)]));
         let (mut marks, mut bases) = (FxHashMap::<BranchId, u8>::default(), Vec::new());
         loop {
             let pending = steps.iter().map(|(_, step, branch)| match step {
@@ -75,7 +100,7 @@ impl Index {
 
     /// Returns true if `point` includes the changes of `ancestor`, by forks or by merges.
     pub fn includes(&self, point: Point, ancestor: Point) -> bool {
-        self.merge_bases(point, ancestor) == [self.owner(ancestor)]
+        self.merge_bases(point, &[ancestor]) == [self.owner(ancestor)]
     }
 
     /// Returns true if `point` includes `other`, or both versions that `other` has merged.
@@ -87,6 +112,30 @@ impl Index {
                 let previous = self.version_at(branch, Version(version.0 - 1));
                 self.includes(point, (source, at)) && self.includes(point, (branch, previous))
             })
+    }
+
+    /// Returns the graph of all paths from `ancestor` to `point`.
+    pub fn paths(&self, ancestor: Point, point: Point) -> BTreeMap<(Version, BranchId), Parents> {
+        let node = |point: Point| (point.1, self.owner(point).0);
+        let (start, mut pending, mut found) = (node(ancestor), BTreeSet::from([node(point)]), Vec::new());
+        while let Some(at @ (version, branch)) = pending.pop_last().filter(|(version, _)| *version > start.0) {
+            let state = &self.branches[branch.0 as usize];
+            let parents = match state.merges[..state.merges.partition_point(|(at, ..)| *at <= version)].last() {
+                Some(&(merge, source, of)) if merge == version => {
+                    Parents::Merge([node((branch, Version(version.0 - 1))), node((source, of))])
+                }
+                merge => Parents::Commits(node((branch, merge.map_or(state.fork, |merge| merge.0).max(start.0)))),
+            };
+            pending.extend(parents.nodes());
+            found.push((at, parents));
+        }
+        let mut graph = BTreeMap::from([(start, Parents::None)]);
+        for (at, parents) in found.into_iter().rev() {
+            if parents.nodes().iter().any(|parent| graph.contains_key(parent)) {
+                graph.insert(at, parents);
+            }
+        }
+        if graph.contains_key(&node(point)) { graph } else { BTreeMap::new() }
     }
 
     /// Returns the same version on the branch that committed it.
@@ -107,7 +156,7 @@ impl Index {
     }
 
     /// Returns the versions that future merges may need as a base: the fork points, and the merge
-    /// bases of all pairs of branches.
+    /// bases of all pairs of branches, with those from which several bases are merged.
     pub fn ancestors(&self) -> Vec<Point> {
         let forks = self.branches().filter_map(|(_, state)| Some((state.parent?, state.fork)));
         let mut ancestors: Vec<Point> = forks.collect();
@@ -120,10 +169,15 @@ impl Index {
             false => (id, state.head()),
         });
         let tips = Vec::from_iter(BTreeSet::from_iter(tips.filter(|_| !sources.is_empty())));
-        let mut bases = BTreeSet::new();
+        let (mut level, mut sets) = (Vec::new(), BTreeSet::new());
         for (n, one) in tips.iter().enumerate() {
-            bases.extend(tips[..n].iter().flat_map(|other| self.merge_bases(*one, *other)));
+            level.extend(tips[..n].iter().map(|other| self.merge_bases(*one, &[*other])));
         }
+        for _ in 0..=MAX_BASE_DEPTH {
+            level.retain(|set| sets.insert(set.clone()));
+            level = level.iter().flat_map(|set| (1..set.len()).map(|n| self.merge_bases(set[n], &set[..n]))).collect();
+        }
+        let bases = BTreeSet::from_iter(sets.into_iter().flatten());
         ancestors.extend(bases.into_iter().filter(|base| !self.is_discarded(*base)));
         // A fork point that precedes the parent's own commits is also one of the grandparent.
         ancestors.extend(ancestors.clone().into_iter().map(|point| self.owner(point)));

@@ -30,6 +30,7 @@ use frames::Frames;
 pub use branches::BranchState;
 pub use frames::{FrameId, Location, Pieces};
 pub use lineage::{Lineage, Origin};
+pub use merge_base::{MAX_BASE_DEPTH, Parents};
 
 /// Returns the decrypted note of an entry.
 fn note<'a>(entry: &EntryRef<'a>) -> Result<Cow<'a, [u8]>, String> {

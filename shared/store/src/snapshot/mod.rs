@@ -1,9 +1,12 @@
 //! Takes and compares snapshots.
 
+mod ancestry;
 pub mod delta;
+mod draft;
 pub mod overlay;
 mod pages;
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
@@ -13,12 +16,14 @@ use maniac_chunk::{Packs, Root};
 use maniac_log::{LogError, TruncationCount};
 
 use crate::archive::Reach;
+use crate::commit::spill::SpillFile;
 use crate::epoch::Epoch;
 use crate::error::{StoreError, before_history};
 use crate::index::{Lineage, Origin};
 use crate::snapshot::overlay::TailOverlay;
 use crate::store::Store;
 
+pub use ancestry::MergeBases;
 pub(crate) use pages::StoredPage;
 
 /// An immutable view of a branch at a version. It blocks no writer, and is cheap to clone.
@@ -40,6 +45,8 @@ pub struct SnapshotState {
     origin: Backing,
     /// The commits that are written but not visible yet. Only a writer's snapshot has them.
     overlay: Option<Arc<TailOverlay>>,
+    /// If present, the source of all pages.
+    draft: Option<Arc<Draft>>,
     /// The cached database header, which SQLite reads at the start of every transaction.
     header: OnceLock<[u8; HEADER_BYTES]>,
 }
@@ -52,17 +59,19 @@ impl Deref for Snapshot {
     }
 }
 
-/// The common ancestors of two snapshots that no other common ancestor includes.
-pub struct MergeBases {
-    /// The newest stored base, or the fork point if all bases are pruned.
-    pub newest: Snapshot,
-    /// The other stored bases. They exist if both sides have merged the same independent branches.
-    pub others: Vec<Snapshot>,
-    /// The versions of the bases that are no longer stored.
-    pub pruned: Vec<Version>,
-    /// True if the other snapshot has no commits of its own that this one lacks. Otherwise a merge
-    /// must be recorded even if those commits cancel out, so that they are not merged again.
-    pub is_up_to_date: bool,
+/// The place of a draft's page.
+enum Slot {
+    Memory(Box<[u8]>),
+    /// The offset in the spill file.
+    Spilled(u64),
+}
+
+/// The pages in which a private copy differs from a snapshot. It takes no lock, and leaves no file.
+pub struct Draft {
+    base: Snapshot,
+    pages: BTreeMap<PageNo, Slot>,
+    page_count: u32,
+    spill: Option<SpillFile>,
 }
 
 const HEADER_BYTES: usize = 100;
@@ -182,6 +191,7 @@ impl Snapshot {
             depth,
             origin,
             overlay: None,
+            draft: None,
             header: OnceLock::new(),
         })))
     }
@@ -242,6 +252,11 @@ impl Snapshot {
     /// `Log` if a file cannot be read.
     pub fn differing_pages(&self, newer: &Snapshot) -> Result<Vec<PageNo>, StoreError> {
         debug_assert!(Arc::ptr_eq(&self.store, &newer.store), "snapshots of one store");
+        if self.is_draft() || newer.is_draft() {
+            let mut pages = self.original().differing_pages(newer.original())?;
+            pages.extend(self.draft_pages().chain(newer.draft_pages()));
+            return Ok(self.in_order(pages, newer));
+        }
         if !Arc::ptr_eq(&self.epoch, &newer.epoch) {
             // Compare both in the later epoch, which can reach the earlier one.
             let start = |snapshot: &Snapshot| snapshot.epoch.index.read().start();
@@ -355,46 +370,6 @@ impl Snapshot {
         if let Some(packs) = &self.epoch.packs {
             packs.release();
         }
-    }
-
-    /// Returns the merge bases: the newest snapshots whose changes both include, by fork or by
-    /// merge.
-    ///
-    /// # Errors
-    /// `HistoryPruned` if neither a base nor the fork point is stored.
-    pub fn merge_bases(&self, other: &Snapshot) -> Result<MergeBases, StoreError> {
-        self.store.epochs().retry_if_pruned(|| {
-            let epoch = self.store.epochs().current();
-            let (here, there) = ((self.branch, self.version), (other.branch, other.version));
-            let points = epoch.index.read().merge_bases(here, there);
-            let is_up_to_date = epoch.index.read().is_up_to_date(here, there);
-            let (mut others, mut pruned) = (Vec::new(), Vec::new());
-            for (branch, version) in points {
-                let is_discarded = epoch.index.read().is_discarded((branch, version));
-                match (!is_discarded).then(|| Snapshot::from_epoch(&self.store, &epoch, branch, version)) {
-                    None | Some(Err(StoreError::HistoryPruned { .. })) => pruned.push(version),
-                    Some(base) => others.push(base?),
-                }
-            }
-            let newest = match others.is_empty() {
-                true => Snapshot::from_epoch(&self.store, &epoch, self.branch, self.fork_point(other))?,
-                false => others.remove(0),
-            };
-            Ok(MergeBases { newest, others, pruned, is_up_to_date })
-        })
-    }
-
-    /// Returns the commit that merged `ancestor` into this lineage, unless it is in the lineage
-    /// itself.
-    pub fn merge_of(&self, ancestor: &Snapshot) -> Option<Version> {
-        self.store.epochs().current().index.read().merge_of(&self.lineage, (ancestor.branch(), ancestor.version))
-    }
-
-    /// Returns the version at which the two lineages forked, ignoring later merges.
-    pub fn fork_point(&self, other: &Snapshot) -> Version {
-        let limit = |id| other.lineage.iter().find(|(branch, _)| *branch == id).map(|(_, at)| *at);
-        let parted = self.lineage.iter().find_map(|&(branch, at)| Some(at.min(limit(branch)?)));
-        parted.unwrap_or(Version(0))
     }
 
     /// Converts the error of a page read. If the snapshot was truncated, reports that instead.

@@ -116,7 +116,7 @@ impl Snapshot {
 
     /// Reads a full page, decrypting or decompressing directly into `out` where possible.
     fn read_whole(&self, no: PageNo, out: &mut [u8]) -> Result<(), PageError> {
-        if self.overlay.is_none() && no.0 != 0 && no.0 <= self.page_count {
+        if self.overlay.is_none() && self.draft.is_none() && no.0 != 0 && no.0 <= self.page_count {
             let found = {
                 let index = self.epoch.index.read();
                 self.frame(&index, no).map(|frame| index.location(frame))
@@ -142,6 +142,9 @@ impl Snapshot {
     }
 
     fn stored_page(&self, no: PageNo) -> Result<StoredPage<'_>, PageError> {
+        if let Some(draft) = &self.draft {
+            return Ok(draft.page(no)?.into());
+        }
         if let Some(page) = self.overlay_page(no)? {
             return Ok(page);
         }

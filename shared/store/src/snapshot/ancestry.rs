@@ -1,0 +1,97 @@
+//! Relates snapshots through forks and merges.
+
+use std::collections::BTreeMap;
+
+use maniac_base::{BranchId, Version};
+
+use super::Snapshot;
+use crate::error::StoreError;
+use crate::index::Parents;
+
+/// The common ancestors of two snapshots that no other common ancestor includes.
+#[derive(Clone)]
+pub struct MergeBases {
+    /// The newest stored base, or the fork point if all bases are pruned.
+    pub newest: Snapshot,
+    /// The other stored bases. They exist if both sides have merged the same independent branches.
+    pub others: Vec<Snapshot>,
+    /// The versions of the bases that are no longer stored.
+    pub pruned: Vec<Version>,
+    /// True if the other snapshot has no commits of its own that this one lacks. Otherwise a merge
+    /// must be recorded even if those commits cancel out, so that they are not merged again.
+    pub is_up_to_date: bool,
+}
+
+impl Snapshot {
+    /// Returns the merge bases: the newest snapshots whose changes both include, by fork or by
+    /// merge.
+    ///
+    /// # Errors
+    /// `HistoryPruned` if neither a base nor the fork point is stored.
+    pub fn merge_bases(&self, other: &Snapshot) -> Result<MergeBases, StoreError> {
+        self.merge_bases_with(std::slice::from_ref(other))
+    }
+
+    /// Returns the merge bases of this snapshot and a merge of `merged`, which must not be empty.
+    ///
+    /// # Errors
+    /// As for [`Snapshot::merge_bases`].
+    pub fn merge_bases_with(&self, merged: &[Snapshot]) -> Result<MergeBases, StoreError> {
+        self.store.epochs().retry_if_pruned(|| {
+            let epoch = self.store.epochs().current();
+            let (here, there) = (self.point(), Vec::from_iter(merged.iter().map(Snapshot::point)));
+            let points = epoch.index.read().merge_bases(here, &there);
+            let is_up_to_date = there.iter().all(|there| epoch.index.read().is_up_to_date(here, *there));
+            let (mut others, mut pruned) = (Vec::new(), Vec::new());
+            for point in points {
+                match self.ancestor(point)? {
+                    Some(base) => others.push(base),
+                    None => pruned.push(point.1),
+                }
+            }
+            let newest = match others.is_empty() {
+                true => Snapshot::from_epoch(&self.store, &epoch, self.branch, self.fork_point(&merged[0]))?,
+                false => others.remove(0),
+            };
+            Ok(MergeBases { newest, others, pruned, is_up_to_date })
+        })
+    }
+
+    /// Returns an earlier version of any branch, even a dropped one, or `None` if it is pruned.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn ancestor(&self, (branch, version): (BranchId, Version)) -> Result<Option<Snapshot>, StoreError> {
+        self.store.epochs().retry_if_pruned(|| {
+            let epoch = self.store.epochs().current();
+            let is_discarded = epoch.index.read().is_discarded((branch, version));
+            match (!is_discarded).then(|| Snapshot::from_epoch(&self.store, &epoch, branch, version)) {
+                Some(Err(StoreError::HistoryPruned { .. })) => Ok(None),
+                snapshot => snapshot.transpose(),
+            }
+        })
+    }
+
+    /// Returns the graph of all paths from `ancestor` to this snapshot, which are its first and its
+    /// last node. The graph is empty if there is no path.
+    pub fn paths_from(&self, ancestor: &Snapshot) -> BTreeMap<(Version, BranchId), Parents> {
+        self.store.epochs().current().index.read().paths(ancestor.point(), self.point())
+    }
+
+    fn point(&self) -> (BranchId, Version) {
+        (self.branch, self.version)
+    }
+
+    /// Returns the commit that merged `ancestor` into this lineage, unless it is in the lineage
+    /// itself.
+    pub fn merge_of(&self, ancestor: &Snapshot) -> Option<Version> {
+        self.store.epochs().current().index.read().merge_of(&self.lineage, (ancestor.branch(), ancestor.version))
+    }
+
+    /// Returns the version at which the two lineages forked, ignoring later merges.
+    pub fn fork_point(&self, other: &Snapshot) -> Version {
+        let limit = |id| other.lineage.iter().find(|(branch, _)| *branch == id).map(|(_, at)| *at);
+        let parted = self.lineage.iter().find_map(|&(branch, at)| Some(at.min(limit(branch)?)));
+        parted.unwrap_or(Version(0))
+    }
+}

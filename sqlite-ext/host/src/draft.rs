@@ -1,0 +1,55 @@
+//! Runs SQL on a private copy of a snapshot.
+
+use std::cell::Cell;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use maniac_store::{Draft, Snapshot};
+use rusqlite::{Connection, OpenFlags};
+
+use crate::error::{HostError, Result};
+
+thread_local! {
+    static OPENING: Cell<Option<DraftFile>> = const { Cell::new(None) };
+}
+
+/// A draft that the VFS presents as a database file.
+#[derive(Clone)]
+pub struct DraftFile(Arc<Mutex<Draft>>);
+
+impl DraftFile {
+    /// Returns the draft that this thread is opening, if any. The VFS calls this in `xOpen`.
+    pub fn take_opening() -> Option<DraftFile> {
+        OPENING.try_with(Cell::take).ok().flatten()
+    }
+
+    /// Returns the pages.
+    pub fn pages(&self) -> MutexGuard<'_, Draft> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn open(snapshot: &Snapshot) -> Result<(Connection, DraftFile)> {
+        let file = DraftFile(Arc::new(Mutex::new(Draft::new(snapshot))));
+        OPENING.set(Some(file.clone()));
+        let flags = OpenFlags::default() | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
+        let db = Connection::open_with_flags("file:/draft?vfs=maniac", flags);
+        OPENING.set(None);
+        Ok((db?, file))
+    }
+}
+
+/// Returns a draft of `snapshot` with the changes of `edit`, which runs in a transaction. The
+/// connection lacks the application's functions, collations and modules.
+///
+/// # Errors
+/// Fails if `edit` fails, or if a page cannot be read or spilled.
+pub fn edit_draft<E: From<HostError>>(
+    snapshot: &Snapshot,
+    edit: impl FnOnce(&Connection) -> std::result::Result<(), E>,
+) -> std::result::Result<Snapshot, E> {
+    let (db, file) = DraftFile::open(snapshot)?;
+    db.execute_batch("PRAGMA foreign_keys = OFF; BEGIN").map_err(HostError::from)?;
+    edit(&db)?;
+    db.execute_batch("COMMIT").map_err(HostError::from)?;
+    drop(db);
+    Ok(std::mem::replace(&mut *file.pages(), Draft::new(snapshot)).finish())
+}
