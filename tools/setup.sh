@@ -121,6 +121,7 @@ install_events() { pip_host events -r tools/requirements-events.txt; }
 install_iceberg() { pip_host iceberg -r tools/requirements-iceberg.txt; }
 install_sail() { pip_host sail -r tools/requirements-sail.txt; }
 install_orms() { pip_host orms -r tools/requirements-orms.txt; }
+install_wagtail() { pip_host wagtail -r tools/requirements-wagtail.txt; }
 install_pocketbase() { pip_host pocketbase -r tools/requirements-pocketbase.txt; }
 install_s3() { pip_host s3 -r tools/requirements-s3.txt; }
 
@@ -215,6 +216,7 @@ if [ $level -ge 5 ]; then
     component events "clients for Kafka and NATS"
     component sail "Sail, which reads Iceberg tables"
     component orms "Django, SQLAlchemy and Alembic"
+    component wagtail "Wagtail, a Django application with many migrations"
     component pocketbase "PocketBase, an application with SQLite built in"
     component gitea "Gitea, another such application; needs micromamba"
     component pytest "pytest and pytest-xdist"

@@ -18,7 +18,7 @@ fn run_in(python: impl AsRef<std::ffi::OsStr>, directory: &Path, script: &str, a
         .arg(root.join("sql-tests/orms").join(script))
         .args(arguments)
         .current_dir(directory)
-        .env("PYTHONPATH", root.join(".venv/hosts/orms"))
+        .env("PYTHONPATH", format!("{0}/orms:{0}/wagtail", root.join(".venv/hosts").display()))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .env("EXTENSION", Tools::find().sqlite_extension())
         .output()
@@ -69,6 +69,21 @@ branches: 0 400
 [(400, 600.0)]
 ";
     assert_eq!(run(directory.path(), "django_shop.py", &["second"]), expected);
+}
+
+#[test]
+fn django_migrates_online() {
+    run(tempfile::tempdir().unwrap().path(), "online_django.py", &[]);
+}
+
+#[test]
+fn alembic_migrates_online() {
+    run(tempfile::tempdir().unwrap().path(), "online_alembic.py", &[]);
+}
+
+#[test]
+fn wagtail_migrates_online_beside_a_writer() {
+    run(tempfile::tempdir().unwrap().path(), "online_wagtail.py", &[]);
 }
 
 /// Asserts which migrations of a tool merge, and which are refused. The script checks the results.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.util
 import os
 import sqlite3
 from typing import Any
@@ -9,10 +10,12 @@ from typing import Any
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.engine import URL
 from sqlalchemy.exc import ArgumentError
+from sqlalchemy.util import asbool
 
 import sqlite_maniac
 
 _STORE_OPTIONS = ("branch", "at", "keyfile", "mode")
+_OWN_OPTIONS = (*_STORE_OPTIONS, "online_migrations")
 _DRIVER_OPTIONS = ("timeout", "isolation_level", "detect_types", "check_same_thread", "cached_statements")
 
 
@@ -21,13 +24,21 @@ class ManiacDialect(SQLiteDialect_pysqlite):
 
     driver = "maniac"
     supports_statement_cache = True
+    #: Whether Alembic migrates online. The URL has an option of this name.
+    online_migrations = False
 
     def create_connect_args(self, url: URL) -> Any:
         if url.database in (None, "", ":memory:"):
             raise ArgumentError("A store is a directory: use a URL such as sqlite+maniac:///shop.maniac")
-        if unknown := set(url.query).difference(_STORE_OPTIONS, _DRIVER_OPTIONS):
-            raise ArgumentError(f"Unknown options {sorted(unknown)}; use {', '.join(_STORE_OPTIONS + _DRIVER_OPTIONS)}")
-        _, options = super().create_connect_args(url.difference_update_query(_STORE_OPTIONS))
+        if unknown := set(url.query).difference(_OWN_OPTIONS, _DRIVER_OPTIONS):
+            raise ArgumentError(f"Unknown options {sorted(unknown)}; use {', '.join(_OWN_OPTIONS + _DRIVER_OPTIONS)}")
+        self.online_migrations = asbool(url.query.get("online_migrations", False))
+        # An application may share the URL, and run where Alembic is not installed.
+        if self.online_migrations and importlib.util.find_spec("alembic"):
+            from sqlite_maniac._online.alembic import install
+
+            install()
+        _, options = super().create_connect_args(url.difference_update_query(_OWN_OPTIONS))
         path = url.database if "://" in url.database else os.path.abspath(url.database)
         return [path], {**options, **{name: url.query[name] for name in _STORE_OPTIONS if name in url.query}}
 

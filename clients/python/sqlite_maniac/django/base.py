@@ -1,4 +1,7 @@
-"""Django's SQLite backend on a store. OPTIONS also takes `branch`, `at`, `keyfile` and `mode`."""
+"""Django's SQLite backend on a store.
+
+OPTIONS also takes `branch`, `at`, `keyfile`, `mode`, `analytics` and `online_migrations`.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ class DatabaseCreation(creation.DatabaseCreation):
 
     def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> str:
         name = self._get_test_db_name()
-        self._forget_branch()
+        self._use_test_options()
         if not keepdb and os.path.exists(name):
             question = f"Type 'yes' to delete the test database '{name}', or 'no' to cancel: "
             if not autoclobber and input(question) != "yes":
@@ -54,12 +57,12 @@ class DatabaseCreation(creation.DatabaseCreation):
             shutil.rmtree(test_database_name)
 
     def setup_worker_connection(self, _worker_id: int) -> None:
-        self._forget_branch()
+        self._use_test_options()
         BaseDatabaseCreation.setup_worker_connection(self, _worker_id)
 
-    def _forget_branch(self) -> None:
-        """A test store has only the branch main."""
-        for name in "branch", "at", "mode":
+    def _use_test_options(self) -> None:
+        """A test store has only the branch main, and no writers beside its migrations."""
+        for name in "branch", "at", "mode", "online_migrations":
             self.connection.settings_dict["OPTIONS"].pop(name, None)
 
 
@@ -85,6 +88,11 @@ class DatabaseWrapper(base.DatabaseWrapper):
         # A transaction that reads before it writes could otherwise fail despite the busy timeout.
         self.transaction_mode = getattr(self, "transaction_mode", None) or "IMMEDIATE"
         parameters = {name: value for name, value in parameters.items() if name not in _STORE_OPTIONS}
+        if parameters.pop("online_migrations", False):
+            # Django's migration modules cannot be imported while it loads a backend.
+            from sqlite_maniac._online.django import install
+
+            install()
         sqlite_maniac._choose_factory(self.settings_dict["NAME"], parameters.pop("analytics", False), parameters)
         return {**parameters, "database": _uri(self.settings_dict)}
 

@@ -1,0 +1,84 @@
+"""Runs each revision of Alembic as a step, on engines with the option `online_migrations`."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Iterator
+from typing import Any
+
+from alembic.runtime.migration import MigrationContext, log
+
+from .connection import StepConnection, replacing
+from .draft import query
+from .engine import Engine
+from .step import Step
+
+
+@functools.cache
+def install() -> None:
+    """Wraps the context, because no hook of a dialect sees where a revision begins and ends."""
+    run_migrations = MigrationContext.run_migrations
+
+    @functools.wraps(run_migrations)
+    def run(context: Any, **arguments: Any) -> None:
+        is_online = getattr(context.dialect, "online_migrations", False) and not context.as_sql
+        with _in_steps(context) if is_online else contextlib.nullcontext():
+            run_migrations(context, **arguments)
+
+    MigrationContext.run_migrations = run
+
+
+def _in_steps(context: Any) -> Any:
+    """Alembic takes a revision from `_migrations_fn`, and then runs it in `begin_transaction`."""
+    list_revisions, begin_transaction, name = context._migrations_fn, context.begin_transaction, ""
+
+    def revisions(*arguments: Any) -> Iterator[Any]:
+        nonlocal name
+        for revision in list_revisions(*arguments):
+            info = revision.info
+            name = "stamp" if info.is_stamp else info.up_revision_id + ("" if info.is_upgrade else ".backwards")
+            yield revision
+
+    @contextlib.contextmanager
+    def begin(_per_migration: bool = False) -> Iterator[None]:
+        with begin_transaction(_per_migration), _step(context, name) if _per_migration else contextlib.nullcontext():
+            yield
+
+    return replacing(context, _migrations_fn=revisions, begin_transaction=begin)
+
+
+@contextlib.contextmanager
+def _step(context: Any, name: str) -> Iterator[None]:
+    def report(level: int, text: str) -> None:
+        log.log(level, "Revision %s: %s", name, text)
+
+    pooled = context.connection.connection
+    db, has_begun = pooled.dbapi_connection, pooled.dbapi_connection.in_transaction
+    if has_begun and context._in_external_transaction:
+        log.warning("Revision %s: blocks writers: the caller of Alembic has a transaction open", name)
+        yield
+        return
+    if has_begun:
+        query(db, "COMMIT")
+    step = Step(db, Engine(db, "alembic", name), context.dialect.identifier_preparer.quote(context.version_table), report)
+    step.has_begun = has_begun
+    autocommit_block = context.autocommit_block
+
+    @contextlib.contextmanager
+    def without_transaction() -> Iterator[None]:
+        step.commit()
+        with autocommit_block(), replacing(step, is_atomic=False):
+            yield
+            step.commit()
+
+    with contextlib.ExitStack() as stack:
+        if has_begun:
+            stack.callback(query, db, "BEGIN")
+        stack.callback(step.close)
+        for holder in pooled, pooled._connection_record:
+            stack.enter_context(replacing(holder, dbapi_connection=StepConnection(step)))
+        stack.enter_context(replacing(context.impl, _exec=step.deferring()(context.impl._exec)))
+        stack.enter_context(replacing(context, autocommit_block=without_transaction))
+        yield
+        step.finish()

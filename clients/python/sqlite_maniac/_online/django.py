@@ -1,0 +1,142 @@
+"""Runs each migration of Django as a step, on connections with the option `online_migrations`."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import logging
+from collections.abc import Iterator
+from typing import Any
+
+from django.db import IntegrityError, transaction
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.recorder import MigrationRecorder
+
+from .connection import StepConnection, replacing
+from .draft import query
+from .engine import Engine
+from .step import Step
+
+_FOREIGN_KEYS = 'SELECT name, "from", "table" FROM sqlite_master, pragma_foreign_key_list(name) WHERE type = \'table\' AND rootpage'
+
+
+@functools.cache
+def install() -> None:
+    """Wraps the executor, because no hook of a backend includes the record of a migration."""
+    MigrationExecutor.apply_migration = _in_step(MigrationExecutor.apply_migration, is_backwards=False)
+    MigrationExecutor.unapply_migration = _in_step(MigrationExecutor.unapply_migration, is_backwards=True)
+
+
+def _in_step(method: Any, is_backwards: bool) -> Any:
+    @functools.wraps(method)
+    def run(executor: Any, state: Any, migration: Any, *arguments: Any, **options: Any) -> Any:
+        connection = executor.connection
+        if not connection.settings_dict["OPTIONS"].get("online_migrations") or not connection.get_autocommit():
+            return method(executor, state, migration, *arguments, **options)
+        with _reporting(executor) as report, _step(executor, migration, is_backwards, report):
+            return method(executor, state, migration, *arguments, **options)
+
+    return run
+
+
+@contextlib.contextmanager
+def _reporting(executor: Any) -> Iterator[Any]:
+    """Yields a function that adds to the command's line, and delays its "OK" until the commit."""
+    callback, delayed = executor.progress_callback or (lambda *_: None), []
+    command = getattr(callback, "__self__", None)
+
+    def progress(action: str, *arguments: Any) -> None:
+        if action.endswith("_success"):
+            delayed.append((action, *arguments))
+        else:
+            callback(action, *arguments)
+
+    def report(level: int, text: str) -> None:
+        if getattr(command, "verbosity", 0):
+            command.stdout.write(f" ({text})", ending="")
+            command.stdout.flush()
+        else:
+            logging.getLogger("sqlite_maniac").log(level, "Migration: %s", text)
+
+    with replacing(executor, progress_callback=progress):
+        yield report
+    for arguments in delayed:
+        callback(*arguments)
+
+
+@contextlib.contextmanager
+def _step(executor: Any, migration: Any, is_backwards: bool, report: Any) -> Iterator[None]:
+    connection, db = executor.connection, executor.connection.connection
+    engine = Engine(db, "django", f"{migration}.backwards" if is_backwards else str(migration))
+    step = Step(db, engine, executor.recorder.Migration._meta.db_table, report)
+    step.is_atomic = migration.atomic
+    editor = type("SchemaEditor", (_SchemaEditor, connection.SchemaEditorClass), {"step": step})
+    old_keys = set(query(db, _FOREIGN_KEYS))
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(connection.wrap_database_errors)
+        stack.enter_context(connection.constraint_checks_disabled())
+        stack.callback(step.close)
+        stack.enter_context(replacing(connection, connection=StepConnection(step), SchemaEditorClass=editor))
+        stack.enter_context(replacing(executor, recorder=_Recorder(connection, step)))
+        if migration.atomic:
+            stack.enter_context(transaction.atomic(connection.alias))
+        yield
+        if connection.needs_rollback:
+            raise transaction.TransactionManagementError(f"{migration} has asked for a rollback, and was not applied.")
+        if not is_backwards:
+            # Django may leave a squashed migration's own row until the end of the command.
+            executor.recorder.record_applied(migration.app_label, migration.name)
+        # Django checks nothing for a migration that it only records.
+        step.finish(lambda branch: _check_constraints(connection, branch) if editor.was_used else None)
+        # Callbacks of `on_commit` run next.
+        connection.connection = db
+    try:
+        connection.check_constraints({key[0] for key in set(query(db, _FOREIGN_KEYS)) - old_keys})
+    except IntegrityError as error:
+        raise IntegrityError(f"{migration} was applied, but a write just before its cutover needs repair. {error}") from error
+
+
+def _check_constraints(connection: Any, branch: str | None) -> None:
+    if branch is None:
+        connection.check_constraints()
+        return
+    with contextlib.closing(connection.copy()) as migrated:
+        migrated.settings_dict["OPTIONS"].update(branch=branch, analytics=False)
+        migrated.check_constraints()
+
+
+class _SchemaEditor:
+    """Defers its statements, and leaves foreign keys to `_step`, which makes a subclass each time."""
+
+    step: Step
+    was_used = False
+
+    def __enter__(self) -> Any:
+        type(self).was_used = True
+        return BaseDatabaseSchemaEditor.__enter__(self)
+
+    __exit__ = BaseDatabaseSchemaEditor.__exit__
+
+    def execute(self, sql: Any, params: Any = ()) -> None:
+        with self.step.deferring():
+            super().execute(sql, params)
+
+
+class _Recorder(MigrationRecorder):
+    """Adds the bookkeeping to a step."""
+
+    def __init__(self, connection: Any, step: Step) -> None:
+        super().__init__(connection)
+        self._step, self._applied = step, set()
+
+    def record_applied(self, app: str, name: str) -> None:
+        if (app, name) not in self._applied:
+            self._applied.add((app, name))
+            with self._step.deferring():
+                super().record_applied(app, name)
+
+    def record_unapplied(self, app: str, name: str) -> None:
+        # A query set would delete in a transaction of its own.
+        with self._step.deferring(), self.connection.cursor() as cursor:
+            cursor.execute(f"DELETE FROM {self.Migration._meta.db_table} WHERE app = %s AND name = %s", [app, name])

@@ -1,0 +1,71 @@
+"""Names, runs and drops the online migrations of one tool on one branch."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+
+from .draft import Draft, NeedsDatabase, query
+
+_MISSING_DEFINITIONS = ("unknown function", "no such function", "no such collation")
+
+
+class Engine:
+    """The online migration for one step of `tool`."""
+
+    def __init__(self, db: sqlite3.Connection, tool: str, step: str) -> None:
+        self._db, self._prefix = db, f"{tool}/"
+        ((self._branch,),) = query(db, "SELECT maniac_branch()")
+        # All branches share the names of migrations.
+        scope = "" if self._branch == "main" else f"{self._branch}/"
+        self.name = self._prefix + scope + step
+
+    def run(self, draft: Draft, check: Callable[[str], None]) -> None:
+        """Applies a draft. Before the cutover, `check` receives the branch that has the result.
+
+        Raises `NeedsDatabase` if the script is refused. No error leaves the migration behind.
+        """
+        self.drop()
+        try:
+            self._start(draft)
+            check(f"maniac/migration/{self.name}")
+            draft.check_origin()
+            self.drop_others()
+            query(self._db, "SELECT maniac_migration_cutover(?)", self.name)
+        except sqlite3.Error as error:
+            reason = self._errors().get(self.name)
+            self.drop()
+            if reason and any(text in reason for text in _MISSING_DEFINITIONS):
+                raise NeedsDatabase(f"the replay needs the application's connection: {reason}") from error
+            if reason:
+                # The engine's advice about a held cutover does not apply to a dropped migration.
+                error.args = (f"{self.name} was not applied: {reason}. Fix the cause, or migrate without online_migrations.",)
+            raise
+        except BaseException:
+            self.drop()
+            raise
+
+    def drop(self) -> None:
+        if self.name in self._errors():
+            query(self._db, "SELECT maniac_migration_drop(?)", self.name)
+
+    def drop_others(self) -> None:
+        """Releases the data of earlier steps, which must not be rolled back after a later one."""
+        for name in self._errors().keys() - {self.name}:
+            query(self._db, "SELECT maniac_migration_drop(?)", name)
+
+    def _start(self, draft: Draft) -> None:
+        try:
+            query(self._db, "SELECT maniac_migration_start(?, ?)", self.name, draft.script())
+        except sqlite3.Error as error:
+            # A script that has been accepted is listed.
+            if self.name in self._errors() or not str(error).startswith("maniac: input: "):
+                raise
+            statement, separator, reason = str(error).removeprefix("maniac: input: ").rpartition(" cannot run online: ")
+            # Further sentences advise the authors of scripts.
+            raise NeedsDatabase(statement + separator + reason.split(". ")[0]) from error
+
+    def _errors(self) -> dict[str, str | None]:
+        """Returns all migrations of the tool on this branch, each with its error."""
+        sql = "SELECT name, error FROM maniac_migrations WHERE branch = ? AND name GLOB ?"
+        return dict(query(self._db, sql, self._branch, f"{self._prefix}*"))

@@ -1,0 +1,223 @@
+"""Chooses where each statement of one migration runs.
+
+    the tool's statements ──► draft ──► at the end: online migration
+                                │                     │ refused
+    code that needs rows ───────┴──► one ordinary transaction, which begins with the draft
+
+Either way, the migration's code runs once, and its changes commit together with the bookkeeping.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import sqlite3
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from .draft import NEEDS_ROWS, SETTINGS, Draft, NeedsDatabase, query, words_of
+from .engine import Engine
+
+_ROW_WRITES = ("insert", "update", "delete", "replace")
+_SCHEMA_WRITES = ("create", "alter", "drop", "analyze", "reindex")
+_SAVEPOINTS = ("savepoint", "release", "rollback")
+_SCHEMA_PRAGMAS = ("table_info", "table_xinfo", "table_list", "index_list", "index_info", "index_xinfo", "foreign_key_list")
+_HARMLESS_PRAGMAS = ("busy_timeout", "compile_options", "database_list", "read_uncommitted")
+_OUTSIDE_TRANSACTIONS = ("vacuum", "attach", "detach", "foreign_keys", "journal_mode", "synchronous", "wal_checkpoint")
+
+
+class Step:
+    """One migration on `db`, which has no open transaction. `report` takes a log level and a text."""
+
+    def __init__(self, db: sqlite3.Connection, engine: Engine, bookkeeping: str, report: Callable[[int, str], None]) -> None:
+        self.db = db
+        #: If false, code that needs rows commits the draft first, and runs its own transactions.
+        self.is_atomic = True
+        #: Whether the tool would be in a transaction on an ordinary connection.
+        self.has_begun = False
+        self._engine, self._bookkeeping, self._report = engine, bookkeeping, report
+        self._draft: Draft | None = None
+        self._failure: BaseException | None = None
+        self._is_deferring = self._is_blocking = self._has_written = self._is_split = self._has_warned = False
+
+    @contextlib.contextmanager
+    def deferring(self) -> Iterator[None]:
+        """Marks statements whose results the caller does not use, so that they can run later."""
+        before, self._is_deferring = self._is_deferring, True
+        try:
+            yield
+        finally:
+            self._is_deferring = before
+
+    def run(self, sql: str, parameters: Any, many: bool) -> Any:
+        """Runs a statement on the draft if possible, or else on the database. Returns its result."""
+        self._check_not_failed()
+        words = words_of(sql)
+        if not words:
+            return self.db.cursor()
+        if words[0] == "pragma" and len(words) > 1:
+            words = words[3:] if words[2:3] == ["."] else words[1:]
+        verb = words[0]
+        if self._controls_transaction(words):
+            return self.db.cursor()
+        if verb in _HARMLESS_PRAGMAS or self._keeps_setting(words):
+            return self.db.cursor().execute(sql, parameters)
+        if verb in _OUTSIDE_TRANSACTIONS:
+            if not (self.has_begun if self.is_atomic else self.db.in_transaction):
+                self.commit()
+            elif verb == "foreign_keys":
+                return self.db.cursor()  # SQLite ignores it in a transaction.
+            else:
+                self.block(f"it runs {verb.upper()}")
+            if verb == "vacuum":
+                self._prepare_to_block("it runs VACUUM")
+        else:
+            self.has_begun |= verb in _ROW_WRITES and self.db.isolation_level is not None
+            parameters = list(parameters) if many and self._is_deferring else parameters
+            result = None if self.db.in_transaction else self._try_draft(verb, sql, parameters, many)
+            self._has_written |= verb not in ("select", *_SCHEMA_PRAGMAS)
+            if result:
+                return result
+        cursor = self.db.cursor()
+        return (cursor.executemany if many else cursor.execute)(sql, parameters)
+
+    def block(self, reason: str) -> None:
+        """Brings the database up to date with the draft, for code that is about to use it."""
+        self._check_not_failed()
+        if self.db.in_transaction:
+            return
+        if self.is_atomic:
+            self._begin(reason)
+        else:
+            self.commit()
+            self._is_split = True
+            self._prepare_to_block(reason)
+
+    def commit(self) -> None:
+        """Commits a part of the migration, because its code asks for that."""
+        self._is_split |= self._has_written
+        self.finish()
+
+    def finish(self, check: Callable[[str | None], None] = lambda _: None) -> None:
+        """Commits. `check` can reject the result, which is on the branch it gets, or else in `db`."""
+        self._check_not_failed()
+        with self._failing_for_good():
+            if not (self._draft and self._draft.statements and self._try_online(self._draft, check)):
+                check(None)
+                if self.db.in_transaction:
+                    query(self.db, "COMMIT")
+        self.close()
+
+    def rollback(self) -> None:
+        if self.is_atomic and self._has_written and not self._failure:
+            self._failure = sqlite3.OperationalError("its code has rolled back its transaction")
+        if self.is_atomic or self.db.in_transaction:
+            self.close()
+
+    def close(self) -> None:
+        """Discards whatever has not been committed."""
+        self._discard_draft()
+        self.has_begun = self._is_blocking = self._has_written = False
+        if self.db.in_transaction:
+            query(self.db, "ROLLBACK")
+
+    def _controls_transaction(self, words: list[str]) -> bool:
+        if words[0] == "begin" and self.is_atomic:
+            self.has_begun = True
+        elif words[0] in ("commit", "end"):
+            self.commit()
+        elif words[0] == "rollback" and "to" not in words:
+            self.rollback()
+        else:
+            return False
+        return True
+
+    def _keeps_setting(self, words: list[str]) -> bool:
+        """Returns true for a pragma that reads one of `SETTINGS`, or repeats its value."""
+        if words[0] not in SETTINGS:
+            return False
+        unchanged = ("1", "on", "yes", "true") if query(self.db, f"PRAGMA {words[0]}")[0][0] else ("0", "off", "no", "false")
+        return len(words) < 3 or words[2] in unchanged
+
+    def _try_draft(self, verb: str, sql: str, parameters: Any, many: bool) -> _Result | None:
+        is_deferred = (self._is_deferring and verb in _ROW_WRITES + _SCHEMA_WRITES) or (self.is_atomic and verb in _SAVEPOINTS)
+        is_query = verb in ("select", "with", *_SCHEMA_PRAGMAS) and not many
+        if is_query and self._has_warned and not self.is_atomic and not self._draft:
+            return None
+        try:
+            if not is_deferred and not is_query:
+                raise NeedsDatabase(NEEDS_ROWS if verb in _ROW_WRITES else f"its code runs {verb.upper()} on the connection")
+            draft = self._draft = self._draft or Draft(self.db, self._bookkeeping)
+            return _Result(draft.read(sql, parameters) if is_query else draft.add(sql, parameters if many else [parameters]))
+        except NeedsDatabase as error:
+            reason = str(error)
+        except sqlite3.Error as error:
+            reason = f"a statement fails on an empty copy of the schema: {error}"
+        self.block(reason)
+        return None
+
+    def _try_online(self, draft: Draft, check: Callable[[str], None]) -> bool:
+        try:
+            self._engine.run(draft, check)
+        except NeedsDatabase as refusal:
+            self._begin(str(refusal))
+            return False
+        if self._is_split:
+            # Rolling back one part would leave the migration half applied.
+            self._engine.drop()
+        self._report(logging.INFO, "one part ran online" if self._is_split else f"ran online as {self._engine.name}")
+        self._has_warned = False
+        return True
+
+    def _begin(self, reason: str) -> None:
+        with self._failing_for_good():
+            self._prepare_to_block(reason)
+            query(self.db, "BEGIN IMMEDIATE")
+            self._is_blocking = True
+            if self._draft:
+                self._draft.check_origin()
+                for statement in self._draft.statements:
+                    query(self.db, statement)
+            self._discard_draft()
+
+    def _prepare_to_block(self, reason: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            self._report(logging.WARNING, f"blocks writers: {reason}")
+            self._engine.drop()
+            self._engine.drop_others()
+
+    def _discard_draft(self) -> None:
+        if self._draft:
+            self._draft.close()
+        self._draft = None
+
+    @contextlib.contextmanager
+    def _failing_for_good(self) -> Iterator[None]:
+        """Keeps the error of a deferred statement, which the migration's code could catch by accident."""
+        try:
+            yield
+        except BaseException as error:
+            self._failure = error
+            self.close()
+            raise
+
+    def _check_not_failed(self) -> None:
+        if self._is_blocking and not self.db.in_transaction:
+            self._failure = sqlite3.OperationalError("its transaction has ended early")
+        if self._failure:
+            raise sqlite3.OperationalError(f"{self._engine.name} cannot continue: {self._failure}") from self._failure
+
+
+class _Result:
+    """The result of a statement on the draft, which may be read after the draft is closed."""
+
+    def __init__(self, cursor: sqlite3.Cursor) -> None:
+        self._rows = iter(cursor.fetchall())
+        self.description, self.rowcount, self.lastrowid = cursor.description, cursor.rowcount, cursor.lastrowid
+
+    def __next__(self) -> Any:
+        return next(self._rows)
+
+    def close(self) -> None:
+        self._rows = iter(())

@@ -1,0 +1,129 @@
+"""What the tests of online migrations through Django and Alembic share.
+
+Each command runs in a child process, on the store or on a plain file for comparison.
+"""
+
+import contextlib
+import itertools
+import os
+import pathlib
+import shutil
+import signal
+import sqlite3
+import sys
+import traceback
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "clients/python"))
+import sqlite_maniac
+from sqlite_maniac._online import draft, engine, step
+
+sqlite_maniac._LIB = pathlib.Path(os.environ["EXTENSION"]).parent
+STORE, PLAIN = "db.maniac", "db.sqlite3"
+
+
+def connect(path, timeout=0):
+    return (sqlite_maniac if path == STORE else sqlite3).connect(path, isolation_level=None, timeout=timeout)
+
+
+def sql(statement, path=STORE):
+    with contextlib.closing(connect(path)) as db:
+        return db.execute(statement).fetchall()
+
+
+def both(statement):
+    for path in STORE, PLAIN:
+        sql(statement, path)
+
+
+def content(path=STORE):
+    """Returns the schema and all rows, without the ids and times of Django's bookkeeping."""
+    with contextlib.closing(connect(path)) as db:
+        assert db.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+        found = {}
+        for kind, name, text in db.execute("SELECT type, name, sql FROM sqlite_master").fetchall():
+            columns = "app, name" if name == "django_migrations" else "*"
+            found[name] = text, kind == "table" and sorted(map(repr, db.execute(f'SELECT {columns} FROM "{name}"')))
+        return found
+
+
+def assert_equals_plain():
+    ours, plain = content(), content(PLAIN)
+    for name in ours | plain:
+        assert ours.get(name) == plain.get(name), (name, ours.get(name), plain.get(name))
+
+
+def retained():
+    return [name for (name,) in sql("SELECT name FROM maniac_migrations")]
+
+
+def in_child(command, hook=lambda statement: None):
+    """Returns the exit code and the output. `hook` runs before each statement of the package."""
+    sys.stdout.flush()
+    if pid := os.fork():
+        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), pathlib.Path("output").read_text()
+    sys.stdout = sys.stderr = open("output", "w", buffering=1)
+    engine.query = step.query = lambda db, statement, *values: (hook(statement), draft.query(db, statement, *values))[1]
+    try:
+        command()
+        os._exit(0)
+    except BaseException:
+        traceback.print_exc()
+        os._exit(1)
+
+
+def before(function, statement):
+    """Returns a hook that writes on another connection, which fails if it has to wait."""
+    return lambda text: function in text and sql(statement)
+
+
+class Tool:
+    """Checks `command(path, target)`, which migrates a database."""
+
+    def __init__(self, command):
+        self.command = command
+
+    def run(self, target, *hook, path=STORE, code=0):
+        status, output = in_child(lambda: self.command(path, target), *hook)
+        assert status == code, output
+        return output
+
+    def migrates(self, target, *texts, write=None):
+        """`write` commits after the script has run, and must count as made before the migration."""
+        output = self.run(target, *[before("_cutover", write)] if write else [])
+        assert all(text in output for text in texts), output
+        assert ("blocks" in output) == any("blocks" in text for text in texts), output
+        if write:
+            sql(write, PLAIN)
+        self.run(target, path=PLAIN)
+        assert_equals_plain()
+
+    def fails(self, target, text, *hook):
+        output = self.run(target, *hook, code=1)
+        assert text in output and " OK" not in output, output
+        assert not sql("SELECT * FROM maniac_migrations WHERE state != 'Completed'")
+        assert_equals_plain()
+
+    def survives_kills(self, target):
+        """Kills the command before each of the package's writes and at its end, and repeats it."""
+        old, outcomes = content(), set()
+        self.run(target, path=PLAIN)
+        shutil.copytree(STORE, "saved")
+        for point in itertools.count():
+            shutil.rmtree(STORE)
+            shutil.copytree("saved", STORE)
+            calls = itertools.count()
+
+            def kill(statement):
+                if "FROM maniac_migrations" not in statement and next(calls) == point:
+                    os.kill(os.getpid(), signal.SIGKILL)
+
+            status, output = in_child(lambda: (self.command(STORE, target), kill("")), kill)
+            if status == 0:
+                break
+            assert status == -signal.SIGKILL and content() in (old, content(PLAIN)), output
+            outcomes.add(content() == old)
+            self.run(target)
+            assert_equals_plain()
+            assert len(retained()) <= 1
+        assert outcomes == {True, False}
+        shutil.rmtree("saved")

@@ -1,0 +1,116 @@
+"""`alembic upgrade` with the option `online_migrations`, compared with SQLAlchemy's own dialect."""
+
+import pathlib
+import re
+
+import sqlalchemy as sa
+from alembic import config, op
+from online import STORE, Tool, assert_equals_plain, both, in_child, retained, sql
+
+REVISIONS, EVENTS = {}, {}
+
+
+def alembic(path, target):
+    url = f"sqlite+maniac:///{path}?online_migrations=true" if path == STORE else f"sqlite:///{path}"
+    ini = pathlib.Path("alembic.ini")
+    ini.write_text(re.sub(r"sqlalchemy.url = .*", f"sqlalchemy.url = {url}", ini.read_text()))
+    for name, listener in EVENTS.items():
+        sa.event.listen(sa.Engine, name, listener)
+    config.main(target.split() if " " in target else ["upgrade", target])
+
+
+def define(name, *up, down=()):
+    """Appends a revision, or replaces the last one. An operation is a function or SQL."""
+    previous = [None, *(other for other in REVISIONS if other != name)][-1]
+    runner = lambda operations: lambda: [each() if callable(each) else op.execute(each) for each in operations]
+    REVISIONS[name] = name, previous, runner(up), runner(down)
+    source = f"import __main__\nrevision, down_revision, upgrade, downgrade = __main__.REVISIONS['{name}']"
+    pathlib.Path(f"scripts/versions/{name}.py").write_text(source)
+    return name
+
+
+def add(name):
+    return lambda: op.add_column("book", sa.Column(name, sa.Integer, server_default="1"))
+
+
+def require(name):
+    def rebuild():
+        assert name in [column["name"] for column in sa.inspect(op.get_bind()).get_columns("book")]
+        with op.batch_alter_table("book") as batch:
+            batch.alter_column(name, nullable=False)
+
+    return rebuild
+
+
+def create():
+    book = op.create_table("book", sa.Column("id", sa.Integer, primary_key=True), sa.Column("cover", sa.LargeBinary))
+    op.bulk_insert(book, [{"id": 1, "cover": b"\xff\0"}, {"id": 2, "cover": None}])
+    op.execute("CREATE TABLE review(book REFERENCES book(id) ON DELETE CASCADE)")
+
+
+def bump():
+    assert op.get_bind().execute(sa.text("UPDATE book SET stock = stock + 1")).rowcount == 3
+
+
+def without_transaction():
+    with op.get_context().autocommit_block():
+        bump()
+        op.execute("VACUUM")
+
+
+sa.dialects.registry.register("sqlite.maniac", "sqlite_maniac.sqlalchemy", "ManiacDialect")
+in_child(lambda: config.main(["init", "scripts"]))
+tool = Tool(alembic)
+tool.migrates(define("first", create), "Revision first: ran online as alembic/first")
+both("INSERT INTO review VALUES (1), (2)")
+
+# The batch operation reflects a column that only the same revision has added.
+tool.run(define("stock", add("stock"), require("stock"), down=[lambda: op.drop_column("book", "stock")]))
+assert retained() == ["alembic/stock"]
+both("UPDATE book SET cover = x'01' WHERE id = 1")
+sql("SELECT maniac_migration_rollback('alembic/stock')")
+assert_equals_plain()
+tool.survives_kills("stock")
+tool.migrates("downgrade first", "as alembic/stock.backwards", write="INSERT INTO book VALUES (3, NULL, 5)")
+tool.migrates("stock", "online", write="UPDATE book SET cover = x'03' WHERE id = 3")
+
+tool.fails(define("python", add("a"), require("cover")), "NOT NULL constraint failed")
+tool.fails(define("python", add("a"), bump, lambda: 1 / 0), "ZeroDivisionError")
+tool.fails(define("python", add("a"), lambda: op.get_bind().connection.rollback()), "rolled back its transaction")
+tool.survives_kills(define("python", add("a"), bump, require("a")))
+assert retained() == []
+
+# A query that returns no column of a table still needs its rows.
+join = lambda: op.execute(f"UPDATE book SET a = {op.get_bind().scalar(sa.text('SELECT count(*) FROM book JOIN book b USING (cover)'))}")
+define("before", add("b"))
+define("join", join)
+tool.migrates(define("after", add("c")), "before: ran online", "join: blocks writers: its Python", "after: ran online")
+script = lambda: op.get_bind().connection.driver_connection.executescript("UPDATE book SET d = ';'; UPDATE book SET a = d")
+tool.migrates(define("driver", add("d"), script), "blocks writers")
+tool.migrates(define("refused", "UPDATE book SET a = (SELECT sum(stock) FROM book)"), "blocks writers", "cannot run online")
+tool.migrates(define("parts", add("e"), without_transaction, add("f")), "one part ran online", "blocks writers")
+assert retained() == []
+tool.migrates("stamp refused")
+tool.migrates("stamp head")
+
+# A rebuild deletes the reviews, unless the revision's pragma takes effect.
+EVENTS["connect"] = lambda db, _: db.execute("PRAGMA foreign_keys = ON")
+off, on = "PRAGMA foreign_keys = OFF", "PRAGMA foreign_keys = ON"
+tool.migrates(define("pragma", off, require("b"), on), "as alembic/pragma")
+tool.migrates(define("late_pragma", "SELECT * FROM book", off, require("c"), on), "blocks writers", "ran online")
+assert sql("SELECT * FROM review") == [(1,), (2,)]
+tool.migrates(define("cascade", "DELETE FROM book WHERE id = 2"), "blocks writers")
+assert sql("SELECT * FROM review") == [(1,)]
+
+# SQLAlchemy's manual recommends these listeners for transactional DDL.
+EVENTS.update(connect=lambda db, _: setattr(db, "isolation_level", None), begin=lambda db: db.exec_driver_sql("BEGIN"))
+define("begin", require("e"))
+tool.migrates(define("again", require("f")), "as alembic/begin", "as alembic/again")
+
+del EVENTS["connect"], EVENTS["begin"]
+environment = pathlib.Path("scripts/env.py")
+assert "connectable.connect()" in environment.read_text()
+environment.write_text(environment.read_text().replace("connectable.connect()", "connectable.begin()"))
+tool.migrates(define("outer", add("g")), "as alembic/outer")
+EVENTS["begin"] = lambda db: db.exec_driver_sql("BEGIN")
+tool.migrates(define("open", add("h")), "blocks writers: the caller")

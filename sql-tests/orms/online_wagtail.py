@@ -1,0 +1,100 @@
+"""Runs all migrations of a new Wagtail site online, beside a writer in another process.
+
+The writer notes which migrations each of its transactions saw. The run on a plain file repeats the
+writes at the same places, and both databases must be equal.
+"""
+
+import collections
+import datetime
+import itertools
+import json
+import os
+import pathlib
+import subprocess
+import sys
+import time
+import uuid
+
+import django
+from django.core.management import call_command
+from django.db.migrations.executor import MigrationExecutor
+from django.utils import timezone
+from online import PLAIN, STORE, assert_equals_plain, connect, in_child, retained
+
+TABLES = "auth_user", "taggit_tag", "wagtailredirects_redirect", "wagtailembeds_embed"
+
+
+def position(db):
+    """Counts the applied migrations. Plain Django records squashed ones later."""
+    exists = db.execute("PRAGMA table_info(django_migrations)").fetchall()
+    return db.execute("SELECT count(*) FROM django_migrations WHERE name NOT LIKE '%squashed%'").fetchall()[0][0] if exists else 0
+
+
+def statements(db, n):
+    """Yields writes that suit the current schema."""
+    table, values = TABLES[n % len(TABLES)], {"bool": "1", "datetime": "'2020-01-01 00:00:00'"}
+    if columns := db.execute('SELECT name, type FROM pragma_table_info(?) WHERE "notnull" AND NOT pk', [table]).fetchall():
+        row = {f'"{name}"': values.get(kind, f"'{n}'") for name, kind in columns}
+        yield f"INSERT INTO {table}({', '.join(row)}) VALUES ({', '.join(row.values())})"
+        yield f"DELETE FROM {table} WHERE id = {n // 20}"
+    if db.execute("PRAGMA table_info(wagtailcore_page)").fetchall():
+        yield f"UPDATE wagtailcore_page SET seo_title = seo_title + {n}"
+
+
+def write():
+    db, writes, replayed = connect(STORE, timeout=300), collections.defaultdict(list), set()
+    parent = os.getppid()
+    for n in itertools.takewhile(lambda _: not os.path.exists("stop") and os.getppid() == parent, itertools.count()):
+        db.execute("BEGIN IMMEDIATE")
+        for statement in statements(db, n):
+            db.execute(statement)
+            writes[position(db)].append(statement)
+        replayed.update(db.execute("SELECT name FROM maniac_branches WHERE name GLOB 'maniac/migration/*' AND commits = 0"))
+        db.execute("COMMIT")
+        time.sleep(0.01)
+    assert replayed, "no write has overlapped a script"
+    pathlib.Path("writes.json").write_text(json.dumps(writes))
+    print(f"{n + 1} transactions, beside the scripts of {len(replayed)} migrations")
+
+
+def migrate(database):
+    numbers = itertools.count()
+    timezone.now = lambda: datetime.datetime(2024, 1, 1, tzinfo=datetime.UTC)
+    uuid.uuid4 = lambda: uuid.UUID(int=next(numbers))
+    sys.path.insert(0, ".")
+    os.environ["DJANGO_SETTINGS_MODULE"] = "cms.settings.dev"
+    django.conf.settings.DATABASES["default"] = database
+    django.setup()
+    call_command("migrate")
+
+
+def migrate_plain():
+    db, writes, apply = connect(PLAIN), json.loads(pathlib.Path("writes.json").read_text()), MigrationExecutor.apply_migration
+
+    def apply_and_write(*arguments, **options):
+        state = apply(*arguments, **options)
+        db.executescript(";".join(["BEGIN", *writes.pop(str(position(db)), []), "COMMIT"]))
+        return state
+
+    MigrationExecutor.apply_migration = apply_and_write
+    migrate({"ENGINE": "django.db.backends.sqlite3", "NAME": PLAIN})
+    assert not writes, "the writer has seen a part of a migration's bookkeeping"
+
+
+def main():
+    subprocess.run([sys.executable, "-m", "wagtail.bin.wagtail", "start", "cms", "."], check=True, capture_output=True)
+    writer = subprocess.Popen([sys.executable, __file__, "write"])
+    options = {"online_migrations": True, "timeout": 300}
+    status, output = in_child(lambda: migrate({"ENGINE": "sqlite_maniac.django", "NAME": STORE, "OPTIONS": options}))
+    pathlib.Path("output").rename("stop")
+    assert (writer.wait(), status) == (0, 0), output
+    status, plain_output = in_child(migrate_plain)
+    assert status == 0, plain_output
+    assert_equals_plain()
+    texts = "ran online as", "blocks writers", "blocks writers: its Python"
+    online, blocking, python = (sum(text in line for line in output.splitlines()) for text in texts)
+    print(f"{online} online, {python} blocking in Python, {blocking - python} refused")
+    assert online + blocking == plain_output.count("Applying") and online >= 150 and len(retained()) <= 1, output
+
+
+write() if sys.argv[1:] else main()
