@@ -24,6 +24,7 @@ mod pull;
 mod repair;
 mod review;
 mod rules;
+mod search;
 mod spool;
 
 pub use apply::changeset::apply;

@@ -37,7 +37,7 @@ pub fn apply(db: &Connection, vfs: &dyn Vfs, schema: &str, changeset: &[u8], pol
     let torn = indexes.torn(&mut conflicts);
     let mut rolled_back = policy == Policy::Abort && !conflicts.is_empty();
     if !rolled_back {
-        virtual_tables::finish(db, schema, &translated.indexes)?;
+        virtual_tables::finish(db, schema, &translated.indexes, !conflicts.is_empty())?;
     }
     let refused = indexes.repair(&torn, rolled_back)?;
     rolled_back |= !refused.is_empty();

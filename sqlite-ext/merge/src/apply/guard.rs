@@ -19,9 +19,15 @@ const CONFIGURATION: [(DbConfig, bool); 6] = [
     (DbConfig::SQLITE_DBCONFIG_DQS_DDL, true),
 ];
 
-/// Pragmas that are turned off for the same reason: writes return no rows, constraints are checked,
-/// and SQLite's own tables stay protected.
-const FLAGS: [&str; 4] = ["count_changes", "ignore_check_constraints", "reverse_unordered_selects", "writable_schema"];
+/// Pragmas that are set for the same reason: writes return no rows, constraints are checked,
+/// SQLite's own tables stay protected, and TEMP triggers see the rows that REPLACE deletes.
+const FLAGS: [(&str, bool); 5] = [
+    ("count_changes", false),
+    ("ignore_check_constraints", false),
+    ("reverse_unordered_selects", false),
+    ("writable_schema", false),
+    ("recursive_triggers", true),
+];
 
 /// Changes connection settings, and restores them when dropped.
 pub struct Settings<'c> {
@@ -54,7 +60,7 @@ impl Drop for Settings<'_> {
 pub struct SettingsGuard<'c> {
     db: &'c Connection,
     settings: Settings<'c>,
-    flags: Vec<&'static str>,
+    flags: Vec<(&'static str, bool)>,
     last_insert_rowid: i64,
 }
 
@@ -63,12 +69,12 @@ impl<'c> SettingsGuard<'c> {
         let last_insert_rowid = db.last_insert_rowid();
         let settings = Settings::set(db, &CONFIGURATION)?;
         let mut guard = SettingsGuard { db, settings, flags: Vec::new(), last_insert_rowid };
-        for flag in FLAGS {
+        for (flag, wanted) in FLAGS {
             // A host that was built without this pragma returns no row.
-            let on = db.query_row(&format!("PRAGMA {flag}"), (), |row| row.get::<_, bool>(0)).unwrap_or(false);
-            if on {
-                guard.flags.push(flag);
-                db.execute_batch(&format!("PRAGMA {flag} = OFF"))?;
+            let on = db.query_row(&format!("PRAGMA {flag}"), (), |row| row.get::<_, bool>(0)).unwrap_or(wanted);
+            if on != wanted {
+                guard.flags.push((flag, on));
+                db.execute_batch(&format!("PRAGMA {flag} = {wanted}"))?;
             }
         }
         Ok(guard)
@@ -82,10 +88,10 @@ impl<'c> SettingsGuard<'c> {
 
 impl Drop for SettingsGuard<'_> {
     fn drop(&mut self) {
-        for flag in self.flags.drain(..) {
+        for (flag, on) in self.flags.drain(..) {
             // This must also work after an interrupt. The parser itself sets these flags, and it
             // checks for interrupts only at white space.
-            if let Err(error) = self.db.execute_batch(&format!("PRAGMA[{flag}]=ON;")) {
+            if let Err(error) = self.db.execute_batch(&format!("PRAGMA[{flag}]={on};")) {
                 tracing::warn!(flag, code = ?error.sqlite_error_code(), "cannot restore a pragma");
             }
         }

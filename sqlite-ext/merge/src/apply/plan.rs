@@ -16,6 +16,7 @@ use crate::conflict::{Conflict, Kind, Policy};
 use crate::error::Result;
 use crate::outcome::Applied;
 use crate::planner::{MergePlan, Statement};
+use crate::search;
 
 /// Executes the plan. If the new definition of a table rejects our rows, stops and returns that
 /// table, so that the caller can roll back and plan again.
@@ -36,6 +37,7 @@ pub fn execute_plan(
     // Resolving a conflict can remove a row that others refer to, also where keys are not enforced.
     let checks_keys = guard.foreign_keys() || policy != Policy::Abort;
     let watch = if guard.foreign_keys() { KeyWatch::begin(db, plan, &tables)? } else { None };
+    search::update::begin(db, &plan.searches)?;
     let [create_triggers, drop_triggers] = plan.temp_triggers();
     create_triggers.iter().try_for_each(|sql| db.execute_batch(sql))?;
     let earlier =
@@ -102,7 +104,14 @@ pub fn execute_plan(
     if applied.rolled_back {
         return Ok(None);
     }
-    virtual_tables::finish(db, "main", &plan.indexes)?;
+    virtual_tables::finish(db, "main", &plan.indexes, !applied.conflicts.is_empty())?;
+    for conflict in search::update::finish(db, &plan.searches, policy)? {
+        applied.rolled_back |= conflict.is_unresolved();
+        applied.conflicts.push(conflict);
+    }
+    if applied.rolled_back {
+        return Ok(None);
+    }
     settings::finish(db, plan, policy)?;
     let has_lost_rows = applied.conflicts.iter().any(|conflict| matches!(conflict.kind, Kind::Both | Kind::Constraint));
     if let Some(watch) = watch {

@@ -14,7 +14,8 @@ use crate::planner::{self, Index, IndexStep, MergePlan, ShadowChanges, Translate
 /// Returns a conflict for each virtual table whose module this connection lacks.
 pub fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
     let mut refused = Vec::new();
-    let needed = plan.indexes.iter().filter(|index| index.step != IndexStep::Reread);
+    let needed =
+        plan.indexes.iter().filter(|index| !matches!(index.step, IndexStep::Reread | IndexStep::RebuildAfterConflicts));
     for table in needed.map(|index| &index.table).collect::<BTreeSet<_>>() {
         let prepared = db.prepare(&format!("SELECT 1 FROM main.{}", quote_identifier(table)));
         if let Err(error) = prepared
@@ -27,14 +28,15 @@ pub fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
 }
 
 /// Reconfigures, rebuilds and reloads virtual tables, in that order, after all rows are applied.
-pub fn finish(db: &Connection, schema: &str, indexes: &[Index]) -> Result<()> {
-    for wanted in [IndexStep::Configure, IndexStep::Rebuild, IndexStep::Reread] {
+pub fn finish(db: &Connection, schema: &str, indexes: &[Index], has_conflicts: bool) -> Result<()> {
+    for wanted in [IndexStep::Configure, IndexStep::Rebuild, IndexStep::Reread, IndexStep::RebuildAfterConflicts] {
         for index in indexes.iter().filter(|index| index.step == wanted) {
             let done = match wanted {
                 IndexStep::Configure => configure(db, schema, &index.table),
                 IndexStep::Rebuild => rebuild(db, schema, &index.table),
                 IndexStep::Reread => reread(db, schema, &index.table),
-                IndexStep::Write => Ok(()),
+                IndexStep::RebuildAfterConflicts if has_conflicts => rebuild(db, schema, &index.table),
+                IndexStep::Write | IndexStep::RebuildAfterConflicts => Ok(()),
             };
             done.map_err(|error| HostError::from(error).context(format!("table {}", index.table)))?;
         }

@@ -191,6 +191,14 @@ fn plan_from(
     if has_schema_changes || !plan.schema_conflicts.is_empty() || !plan.our_unique_indexes.is_empty() {
         schema::plan(&schemas, &lineages, &decisions, policy, &mut plan);
     }
+    let searches = virtual_tables::SearchInputs {
+        schemas: &schemas,
+        snapshots: [base, ours, theirs],
+        changes: [&our_changes, &their_changes],
+        lineages: &lineages,
+        decisions: &decisions,
+    };
+    let searches = if scope.is_none() { searches.find()? } else { Default::default() };
     let merge = virtual_tables::Merge {
         schemas: &mut schemas,
         base,
@@ -202,6 +210,8 @@ fn plan_from(
         decisions: &mut decisions,
         plan: &mut plan,
         is_partial: only_table.is_some() || policy == Policy::Ours && !contested.is_empty(),
+        may_resolve: scope.is_none() && policy != Policy::Abort,
+        searches: &searches,
         is_script: scope.is_some_and(|scope| scope.is_script),
         is_revert,
         changed_at_first: &changed_at_first,
@@ -237,6 +247,7 @@ fn plan_from(
         };
         renumbering = inputs.plan(&mut plan)?;
     }
+    searches.add_to(&mut plan);
     let documents = |side: &Snapshot, schema: &Schema| {
         let content =
             |n: usize| Some((n, schema.table(&format!("{}_content", lineages[n].ours.as_ref()?.table.name))?));

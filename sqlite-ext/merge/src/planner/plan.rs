@@ -6,6 +6,7 @@ use maniac_sqlite_format::{Schema, quote_identifier};
 use super::rowids::Rowids;
 use crate::conflict::Conflict;
 use crate::rules::Rules;
+use crate::search::index::SearchIndex;
 use crate::spool::Spool;
 
 /// The steps and the conflicts of a merge. "Ours" is the branch that is merged into, and "theirs"
@@ -66,6 +67,8 @@ pub struct MergePlan {
     pub counters: Vec<(String, Option<i64>)>,
     /// The steps for virtual tables, to run after all rows are merged.
     pub indexes: Vec<Index>,
+    /// The full-text indexes that follow the merged rows.
+    pub searches: Vec<SearchIndex>,
     /// The virtual tables that can't be merged.
     pub refusals: Vec<Conflict>,
     /// The merged tables, which name the fields of the changesets.
@@ -192,6 +195,8 @@ pub enum IndexStep {
     Configure,
     /// The index is rebuilt from its external content table.
     Rebuild,
+    /// Like `Rebuild`, if the merge has resolved a conflict.
+    RebuildAfterConflicts,
     /// The shadow tables were written directly, so the module's cache is stale.
     Reread,
 }

@@ -108,7 +108,7 @@ fn settings(plan: &MergePlan) -> Vec<String> {
             IndexStep::Configure => {
                 format!("INSERT INTO main.{name}({name}, rank) SELECT k, v FROM main.{config} WHERE k <> 'version' ORDER BY +k")
             }
-            IndexStep::Write | IndexStep::Reread => continue,
+            IndexStep::Write | IndexStep::Reread | IndexStep::RebuildAfterConflicts => continue,
         });
     }
     for (table, counter) in plan.counters.iter().filter_map(|(table, counter)| Some((literal(table), (*counter)?))) {

@@ -2,6 +2,7 @@
 //! indexed content is merged instead.
 //!
 //! ```text
+//! FTS that follows a table   that table's rows        ── merged; then `search` updates it
 //! FTS with its own content   rows of _content        ── merged as rows of the virtual table
 //! R-Tree                     cells of leaves          ── merged as rows of the virtual table
 //! FTS of another table       that table's rows        ── merged; then the index is rebuilt
@@ -12,6 +13,7 @@ mod apply;
 mod content;
 mod read;
 mod replaced;
+mod searches;
 mod triggers;
 
 use std::collections::HashSet;
@@ -28,6 +30,8 @@ use self::content::VirtualTable;
 pub use self::content::content_query;
 pub use self::replaced::Replacements;
 use self::replaced::ShadowRule;
+pub use self::searches::{SearchInputs, Searches};
+pub use self::triggers::mentions;
 use super::columns::MergedTable;
 use super::lineages::{Lineage, Schemas, SideTable};
 use super::plan::{Index, IndexStep, MergePlan, SchemaObject};
@@ -54,6 +58,9 @@ pub struct Merge<'m> {
     pub plan: &'m mut MergePlan,
     /// True if some of their changes have been left out, so that their indexes do not fit.
     pub is_partial: bool,
+    /// True if resolving conflicts may change rows that neither side has changed.
+    pub may_resolve: bool,
+    pub searches: &'m Searches,
     pub is_script: bool,
     pub is_revert: bool,
     /// The tables that their side has changed, including those that are left out.
@@ -96,9 +103,23 @@ impl Merge<'_> {
             };
             if trio.each().next().is_some() {
                 self.decide(n, &trio, &mut replaced)?;
+                self.rebuild_after_conflicts(n, trio.ours)?;
             }
         }
         Ok(replaced)
+    }
+
+    fn rebuild_after_conflicts(&mut self, n: usize, ours: Option<&VirtualTable>) -> Result<()> {
+        if let Some(ours @ VirtualTable { content: Content::External { .. }, table, .. }) = ours
+            && self.may_resolve
+            && !self.decisions[n].drop
+            && !self.searches.contains(&table.name)
+            && !self.plan.indexes.contains(&Index { table: table.name.clone(), step: IndexStep::Rebuild })
+            && self.is_complete(ours, self.ours)?
+        {
+            self.then(ours, IndexStep::RebuildAfterConflicts);
+        }
+        Ok(())
     }
 
     fn refuse(&mut self, table: &VirtualTable, reason: &str) {
@@ -125,6 +146,13 @@ impl Merge<'_> {
         }
         match (trio.ours, trio.theirs) {
             (_, Some(theirs)) if make => self.take_over(n, theirs, replaced),
+            (Some(ours), _) if self.searches.contains(&ours.table.name) => {
+                self.take_settings(ours, replaced);
+                if trio.touched(self.changed_there) {
+                    self.then(ours, IndexStep::Write);
+                }
+                Ok(())
+            }
             (Some(ours), Some(theirs)) if rows == RowsFrom::Both || !ours.known => {
                 self.merge_existing(n, trio, ours, theirs, replaced)
             }
@@ -298,12 +326,8 @@ impl Merge<'_> {
         if !there {
             return self.index_of_other_table(ours, Some(theirs), false);
         }
-        if let Some(settings) = ours.shadow("config")
-            && ours.content != Content::Opaque
-            && self.changed_there.contains(&settings.name.to_ascii_lowercase())
-        {
-            replaced.rules.insert(settings.name.to_ascii_lowercase(), ShadowRule::Settings);
-            self.then(ours, IndexStep::Configure);
+        if ours.content != Content::Opaque {
+            self.take_settings(ours, replaced);
         }
         match &ours.content {
             Content::Documents { columns } => {
@@ -357,6 +381,14 @@ impl Merge<'_> {
             }
         }
         Ok(())
+    }
+
+    fn take_settings(&mut self, ours: &VirtualTable, replaced: &mut Replacements) {
+        let settings = ours.shadow("config").map(|settings| settings.name.to_ascii_lowercase());
+        if let Some(settings) = settings.filter(|settings| self.changed_there.contains(settings)) {
+            replaced.rules.insert(settings, ShadowRule::Settings);
+            self.then(ours, IndexStep::Configure);
+        }
     }
 
     /// Takes their changes of the shadow tables unmodified, because our side has made none.
@@ -441,32 +473,5 @@ impl Merge<'_> {
             return Ok(true);
         }
         Ok(read::rowids(at, table)? == read::rowids(at, sizes)?)
-    }
-}
-
-/// Returns true if a trigger's SQL text may write to the named table.
-pub fn mentions(sql: &str, name: &str) -> bool {
-    let (sql, name) = (sql.to_ascii_lowercase(), name.to_ascii_lowercase());
-    let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
-    if !name.chars().all(is_word) {
-        return sql.contains(&name);
-    }
-    let words: Vec<&str> = sql.split(|c| !is_word(c)).filter(|word| !word.is_empty()).collect();
-    let before = ["into", "update", "from", "ignore", "replace", "abort", "fail", "rollback"];
-    words.windows(2).any(|pair| before.contains(&pair[0]) && pair[1] == name)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::mentions;
-
-    #[test]
-    fn detects_a_trigger_that_writes_to_a_table() {
-        let trigger = "CREATE TRIGGER a AFTER UPDATE ON t BEGIN INSERT INTO \"Docs\"(rowid) VALUES (old.id); END";
-        assert!(mentions(trigger, "docs"));
-        assert!(!mentions(trigger, "old"));
-        assert!(!mentions(trigger, "t"));
-        assert!(mentions("BEGIN UPDATE OR IGNORE docs SET a = 1; END", "docs"));
-        assert!(mentions("BEGIN DELETE FROM [my docs]; END", "my docs"));
     }
 }

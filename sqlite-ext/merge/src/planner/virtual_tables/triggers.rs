@@ -30,3 +30,30 @@ fn only_writes(statement: &[Token<'_>], index: &str) -> bool {
     };
     name.unquoted().eq_ignore_ascii_case(index) && !rest.iter().any(|token| token.is("from"))
 }
+
+/// Returns true if a trigger's SQL text may write to the named table.
+pub fn mentions(sql: &str, name: &str) -> bool {
+    let (sql, name) = (sql.to_ascii_lowercase(), name.to_ascii_lowercase());
+    let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
+    if !name.chars().all(is_word) {
+        return sql.contains(&name);
+    }
+    let words: Vec<&str> = sql.split(|c| !is_word(c)).filter(|word| !word.is_empty()).collect();
+    let before = ["into", "update", "from", "ignore", "replace", "abort", "fail", "rollback"];
+    words.windows(2).any(|pair| before.contains(&pair[0]) && pair[1] == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::mentions;
+
+    #[test]
+    fn detects_a_trigger_that_writes_to_a_table() {
+        let trigger = "CREATE TRIGGER a AFTER UPDATE ON t BEGIN INSERT INTO \"Docs\"(rowid) VALUES (old.id); END";
+        assert!(mentions(trigger, "docs"));
+        assert!(!mentions(trigger, "old"));
+        assert!(!mentions(trigger, "t"));
+        assert!(mentions("BEGIN UPDATE OR IGNORE docs SET a = 1; END", "docs"));
+        assert!(mentions("BEGIN DELETE FROM [my docs]; END", "my docs"));
+    }
+}

@@ -1,0 +1,162 @@
+"""Full-text indexes equal a recomputation after merges and pulls, however they are kept."""
+
+import os
+import random
+import sqlite3
+
+from branching import SCALE, SEED, call, numbers, open_store, rows
+from following import fails, run_case, value
+
+
+def triggers(name, add, remove, table="notes"):
+    events = {"INSERT": add, "DELETE": remove, "UPDATE": f"{remove}; {add}"}
+    return "".join(f"CREATE TRIGGER {name}_{table}_{event} AFTER {event} ON {table} BEGIN {body}; END;" for event, body in events.items())
+
+
+def unstored(name, options, where="1"):
+    add = f"INSERT INTO {name}(rowid, title, body) SELECT new.rowid, new.title, new.body WHERE {where.format('new')}"
+    remove = f"INSERT INTO {name}({name}, rowid, title, body) SELECT 'delete', old.rowid, old.title, old.body WHERE {where.format('old')}"
+    return f"CREATE VIRTUAL TABLE {name} USING fts5(title, body, {options});" + triggers(name, add, remove)
+
+
+SCHEMA = f"""CREATE TABLE folders(id TEXT PRIMARY KEY, parent REFERENCES folders ON DELETE CASCADE);
+    CREATE TABLE notes(id TYPE PRIMARY KEY, title, body, slug UNIQUE, hidden DEFAULT 0, pinned DEFAULT 0,
+        folder REFERENCES folders ON DELETE CASCADE, CHECK (hidden + pinned < 2));
+    {unstored("outside", "content = notes")} {unstored("bare", "content = ''")} {unstored("visible", "content = notes", "NOT {}.hidden")}
+    CREATE VIRTUAL TABLE joined USING fts5(text);
+    {triggers("joined", "INSERT INTO joined(rowid, text) VALUES (new.rowid, new.title || ' ' || new.body)", "DELETE FROM joined WHERE rowid = old.rowid")}
+    CREATE VIRTUAL TABLE named USING fts5(id UNINDEXED, title, body);
+    {triggers("named", "INSERT INTO named VALUES (new.id, new.title, new.body)", "DELETE FROM named WHERE id = old.id")}
+    CREATE VIRTUAL TABLE shared USING fts5(kind UNINDEXED, id UNINDEXED, text);
+    {triggers("shared", "INSERT INTO shared VALUES ('note', new.id, new.title || ' ' || new.body)", "DELETE FROM shared WHERE (kind, id) = ('note', old.id)")}
+    {triggers("shared", "INSERT INTO shared VALUES ('folder', new.id, NULL)", "DELETE FROM shared WHERE (kind, id) = ('folder', old.id)", "folders")}
+    CREATE VIRTUAL TABLE manual USING fts5(heading, text);
+    CREATE VIRTUAL TABLE manual_named USING fts5(id UNINDEXED, title, body);
+    CREATE VIRTUAL TABLE manual_outside USING fts5(title, body, content = notes);"""
+# Triggers of the connection stand in for the application's code. A merge does not run them.
+APPLICATION = (
+    triggers("manual", "INSERT INTO manual(rowid, heading, text) VALUES (new.rowid, new.title, new.body)", "DELETE FROM manual WHERE rowid = old.rowid")
+    + triggers("manual_named", "INSERT INTO manual_named VALUES (new.id, new.title, new.body)", "DELETE FROM manual_named WHERE id = old.id")
+    + unstored("manual_outside", "").split(";", 1)[1]
+).replace("CREATE", "CREATE TEMP")
+BY_ROWID, BY_COLUMN = ["outside", "bare", "visible", "joined", "manual", "manual_outside"], ["named", "shared", "manual_named"]
+
+
+def clone(name):
+    call(sqlite3.connect(":memory:"), "clone", "origin", f"{name}.maniac")
+    return open_store(name)
+
+
+def assert_indexed(db):
+    for index in BY_ROWID + BY_COLUMN:
+        key, link = ("rowid", "doc") if index in BY_ROWID else ("id", f"(SELECT id FROM {index} WHERE rowid = doc)")
+        where = "NOT hidden" if index == "visible" else "1"
+        expected = rows(db, f"SELECT {key}, title FROM notes WHERE {where} UNION ALL SELECT {key}, body FROM notes WHERE {where} ORDER BY 1, 2")
+        db.execute(f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.{index}_terms USING fts5vocab(main, {index}, instance)")
+        found = rows(db, f"SELECT {link}, term FROM {index}_terms ORDER BY 1, 2")
+        assert found == expected, (index, set(found) ^ set(expected))
+    assert rows(db, "SELECT id FROM shared WHERE kind = 'folder' ORDER BY 1") == rows(db, "SELECT id FROM folders ORDER BY 1")
+    assert not set(BY_ROWID + BY_COLUMN) & {table for table, in rows(db, "SELECT table_name FROM maniac_conflicts")}
+
+
+def write(db, rng, key):
+    def pick(table):
+        return rng.choice(rows(db, f"SELECT quote(id) FROM {table} ORDER BY 1") or [("NULL",)])[0]
+
+    word, note, folder = rng.getrandbits(40), pick("notes"), pick("folders")
+    new_id = "NULL" if key == "INTEGER" else f"'n{word}'"
+    changes = [f"title = 't{word}'", f"body = 'b{word}'", f"folder = {folder}", f"slug = {word % 12}",
+        f"hidden = 1 - hidden, title = 't{word}'", f"pinned = 1 - pinned, body = 'b{word}'"]
+    db.execute(rng.choice([
+        *[f"INSERT OR IGNORE INTO notes(id, title, body, slug, folder) VALUES ({new_id}, 't{word}', 'b{word}', {word % 12}, {folder})"] * 3,
+        *[f"UPDATE OR IGNORE notes SET {change} WHERE id = {note}" for change in changes],
+        f"DELETE FROM notes WHERE id = {note}",
+        f"INSERT INTO folders VALUES ('f{word}', NULL)",
+    ]))
+
+
+def devices():
+    for seed in range(SEED * 100, SEED * 100 + 2 * SCALE):
+        os.mkdir(str(seed))
+        os.chdir(str(seed))
+        rng, key, hub = random.Random(seed), ["INTEGER", "TEXT"][seed % 2], open_store("hub")
+        hub.executescript(SCHEMA.replace("TYPE", key) + "SELECT maniac_push('origin')")
+        stores = [hub, clone("laptop"), clone("phone")]
+        call(hub, "retain", 0)
+        for db in stores:
+            db.executescript("PRAGMA foreign_keys = ON;" + APPLICATION)
+        for _ in range(8):
+            for db in stores * 4:
+                write(db, rng, key)
+            call(hub, "gc")
+            for db in rng.sample(stores, 3):
+                call(db, "pull", rng.choice(["ours", "theirs"]) + ", renumber")
+                assert_indexed(db)
+                call(db, "push")
+        os.chdir("..")
+
+
+def diverge(name, setup, ours, theirs):
+    db = open_store(name)
+    db.executescript(f"CREATE TABLE notes(id INTEGER PRIMARY KEY, title, body); {setup}; SELECT maniac_branch_create('dev'); {ours}")
+    open_store(name, "dev").executescript(theirs)
+    return db
+
+
+def computed_by_the_application():
+    index = "REPLACE INTO s(rowid, text) SELECT id, upper(title || ' ' || body) FROM notes"
+    add = "INSERT INTO notes VALUES (NULL, 'a', '{}');"
+    setup = f"CREATE VIRTUAL TABLE s USING fts5(text); {add.format('fig')} {index}; {add.format('late')}"
+    db = diverge("new", setup, f"{add.format('apple')} {index} WHERE id = 3", add.format("pear") + index)
+    call(db, "merge", "dev", "renumber")
+    assert rows(db, "SELECT rowid, text FROM s") == [(1, "A FIG"), (2, "A LATE"), (3, "A PEAR"), (4, "A APPLE")]
+    db = diverge("both", setup, f"UPDATE notes SET title = 'the' WHERE id = 1; {index}", f"UPDATE notes SET body = 'nut' WHERE id = 1; {index}")
+    fails(lambda: call(db, "merge", "dev"), "1 conflict")
+    call(db, "merge", "dev", "theirs")
+    assert rows(db, "SELECT table_name, current, new FROM maniac_conflicts") == [("s", '{"text":"THE FIG"}', '{"text":"A NUT"}')]
+
+
+def unusual_triggers():
+    create, add = "CREATE VIRTUAL TABLE s USING fts5(text);", "INSERT INTO notes VALUES ({}, 'a', '{}');"
+    fill, remove = "INSERT INTO s(rowid, text) VALUES (new.id, {})", "DELETE FROM s WHERE rowid = old.id"
+    sides = [create + triggers("s", fill.format("new.body"), remove) + add.format(1, "apple"), add.format(2, "pear")]
+    for db in diverge("ours", "", *sides), diverge("theirs", "", *sides[::-1]):
+        call(db, "merge", "dev")
+        assert rows(db, "SELECT rowid, text FROM s") == [(1, "apple"), (2, "pear")]
+
+    tags = "CREATE TABLE tags(name PRIMARY KEY, note) WITHOUT ROWID;" + triggers("s", fill.format("(SELECT group_concat(name) FROM tags WHERE note = new.id)"), remove)
+    tag = "INSERT INTO tags VALUES ('{}', 1); UPDATE notes SET id = id"
+    db = diverge("tags", create + tags + add.format(1, "fig"), tag.format("red"), tag.format("ripe"))
+    call(db, "merge", "dev")
+    assert rows(db, "SELECT * FROM s") == [("red,ripe",)]
+
+    doubled = triggers("s", "INSERT INTO s(rowid, text) VALUES (new.id * 2, new.body)", remove + " * 2")
+    db = diverge("unknown", create + doubled, add.format(1, "apple"), add.format(1, "pear"))
+    fails(lambda: call(db, "merge", "dev", "theirs, renumber"), "conflict")
+    assert "unknown which documents" in value(db, "SELECT reason FROM maniac_conflicts WHERE kind = 'virtual table'")
+
+    db, calls = diverge("untrusted", "", create + triggers("s", fill.format("spy()"), remove), add.format(1, "fig")), []
+    db.create_function("spy", 0, lambda: calls.append(1))
+    db.execute("PRAGMA trusted_schema = OFF")
+    call(db, "merge", "dev", "ours")
+    assert not calls and value(db, "SELECT table_name FROM maniac_conflicts") == "s"
+
+
+def cost():
+    by_column = triggers("s", "INSERT INTO s VALUES (new.id, new.body)", "DELETE FROM s WHERE id = old.id")
+    for n, index in enumerate([unstored("s", "content = notes"), "CREATE VIRTUAL TABLE s USING fts5(id UNINDEXED, body);" + by_column]):
+        os.mkdir(str(n))
+        os.chdir(str(n))
+        hub = open_store("hub")
+        hub.executescript(f"""CREATE TABLE notes(id INTEGER PRIMARY KEY, title, body); {index}
+            INSERT INTO notes SELECT i, i, printf('w%x w%x w%x', i * i, i * 7919, i % 97) FROM {numbers(30000)};
+            INSERT INTO s(s) VALUES ('optimize'); SELECT maniac_push('origin')""")
+        laptop = clone("laptop")
+        hub.executescript("UPDATE notes SET body = 'edited' WHERE id = 1; SELECT maniac_push()")
+        laptop.executescript("UPDATE notes SET body = 'edited' WHERE id = 20000; SELECT maniac_pull()")
+        assert value(laptop, "SELECT count(*) FROM s('edited')") == 2
+        assert call(laptop, "push")["bytes"] < 30_000
+        os.chdir("..")
+
+
+run_case(globals())

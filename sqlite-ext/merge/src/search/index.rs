@@ -1,0 +1,82 @@
+//! Describes a full-text index whose documents belong to the rows of ordinary tables.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use maniac_base::Value;
+use rusqlite::Connection;
+
+use crate::spool::Spool;
+
+/// The name that stands for a rowid, and for its alias.
+pub const ROWID: &str = "_rowid_";
+
+/// The values of an index's columns.
+pub type Document = Vec<Value<'static>>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Storage {
+    /// The index stores its documents.
+    Own,
+    /// The index reads its documents from the table.
+    External,
+    /// Only the triggers say what was indexed. `can_delete` is the option `contentless_delete`.
+    Contentless { can_delete: bool },
+}
+
+impl Storage {
+    /// Returns the suffix of the shadow table that has a row for each document.
+    pub fn shadow(self) -> &'static str {
+        if self == Storage::Own { "content" } else { "docsize" }
+    }
+}
+
+/// The relation between the documents of an index and the rows of one table.
+#[derive(Clone, Default, PartialEq)]
+pub struct Link {
+    pub table: String,
+    /// The unique column of the table that a document refers to, or [`ROWID`].
+    pub key: String,
+    /// The column of the index that has the key, or `None` for its rowid.
+    pub column: Option<usize>,
+    /// If tables share the index: the column that distinguishes them, and this table's literal.
+    pub kind: Option<(usize, String)>,
+    /// For each column of the index, an SQL expression over the row `new`, if one is known.
+    pub formulas: Vec<Option<String>>,
+    /// An expression that is true if the row `new` has a document.
+    pub condition: Option<String>,
+}
+
+/// The database as it is in the merge base, or on one side.
+pub struct Version {
+    pub db: Rc<Connection>,
+    /// The name of the table there.
+    pub table: String,
+}
+
+/// An index, and one table that it describes.
+pub struct SearchIndex {
+    pub name: String,
+    pub columns: Vec<String>,
+    pub storage: Storage,
+    pub link: Link,
+    /// The columns of the merged table.
+    pub row_columns: Vec<String>,
+    /// The columns that identify a row in all versions. A hidden rowid does not.
+    pub identity: Vec<String>,
+    /// The base, our side and their side, if they have both the index and the table.
+    pub versions: [Option<Version>; 3],
+    /// Changes of the shadow table, whose documents are examined even if their rows are unchanged.
+    pub changed_documents: Spool,
+    /// The old keys of our renumbered rows, by their new ones.
+    pub old_keys: HashMap<i64, i64>,
+    /// True if all rows are examined, because the changed ones cannot be observed.
+    pub examines_all: bool,
+}
+
+impl SearchIndex {
+    /// Returns true if a row can have another key in each version.
+    pub fn has_local_keys(&self) -> bool {
+        self.identity != [self.link.key.as_str()]
+    }
+}

@@ -1,0 +1,16 @@
+//! Keeps full-text indexes in step with the rows that a merge changes.
+//!
+//! ```text
+//!   triggers, inference ── which row does a document describe? ── SearchIndex
+//!   update: the keys of changed rows ── reader: each version's row and documents
+//!                                    ── documents: what the merged row needs ── SQL
+//! ```
+//!
+//! See docs/design/127-search-indexes-and-origin-snapshots.md.
+
+mod documents;
+pub mod index;
+pub mod inference;
+pub mod reader;
+pub mod triggers;
+pub mod update;
