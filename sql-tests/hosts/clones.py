@@ -85,6 +85,7 @@ def errors():
     intact = commits()[1].read_bytes()
     commits()[1].write_bytes(intact[:-20] + bytes(20))
     fails(lambda: call(laptop, "pull"), "corrupt")
+    pathlib.Path(ORIGIN, "snapshot").unlink(missing_ok=True)
     fails(lambda: clone("x"), "corrupt")
     assert not list(pathlib.Path().glob("x.*"))
     commits()[1].write_bytes(intact)

@@ -23,6 +23,11 @@ fn random_devices_converge() {
 }
 
 #[test]
+fn a_snapshot_bounds_the_cost_of_a_clone() {
+    run_cases("compaction.py", &["many_pushes", "faults", "encryption"]);
+}
+
+#[test]
 fn an_origin_can_be_in_s3() {
     let bucket = maniac_sql_tests::bucket::Bucket::new("origin");
     for case in ["round_trip", "concurrent_pushes"] {

@@ -27,7 +27,7 @@ mod upload;
 pub use archive::use_archive;
 pub use cache::origin::restored_from;
 pub use cache::{Progress, fetch_rest, open_options, set_interrupt_check};
-pub use client::bucket::{Bucket, ObjectVersion, ShouldContinue};
+pub use client::bucket::{Bucket, ListedObject, ObjectVersion, ShouldContinue};
 pub use client::folder::Folder;
 pub use client::location::{asks_for_integrity_check, folder_url};
 pub use client::probe::{has_backup, probe};

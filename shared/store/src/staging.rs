@@ -7,8 +7,20 @@ use maniac_disk::Disk;
 use crate::error::StoreError;
 
 /// The names in such a directory, without the suffixes of temporary files.
-const NAMES: [&str; 11] =
-    ["LOCK", "HEAD", "KEY", "CLOCK", "SYNC", "ORIGIN", "RESTORED", "GENERATION", "log", "chunks", "catalog"];
+const NAMES: [&str; 12] = [
+    "LOCK",
+    "HEAD",
+    "KEY",
+    "CLOCK",
+    "SYNC",
+    "SYNC_BUDGET",
+    "ORIGIN",
+    "RESTORED",
+    "GENERATION",
+    "log",
+    "chunks",
+    "catalog",
+];
 
 /// Checks that a directory in which a store is to be assembled may be reused or removed.
 ///

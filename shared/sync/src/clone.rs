@@ -13,8 +13,10 @@ use maniac_remote::ShouldContinue;
 use maniac_store::{OpenOptions, Store, Task, TaskLock, check_staging};
 
 use crate::error::{Result, SyncError};
+use crate::format::commit_name;
 use crate::location::Location;
-use crate::origin::{Origin, Progress, check_key, read_header};
+use crate::objects::{Progress, check_key, read_header};
+use crate::origin::Origin;
 
 /// The extension of the directory in which a clone is made.
 const UNFINISHED: &str = "cloning";
@@ -36,7 +38,7 @@ pub fn clone(
     if path.exists() {
         return Err(exists());
     }
-    let Some(first) = read_header(&location, 1, should_continue)? else {
+    let Some(first) = read_header(&location, &commit_name(1), should_continue)? else {
         return Err(match maniac_remote::has_backup(&location.bucket, should_continue)? {
             true => SyncError::mismatch(location.url(), "has a backup, and not an origin: use maniac_restore"),
             false => SyncError::Empty { url: location.url().to_owned() },
@@ -75,6 +77,7 @@ fn fill(
     let store = Store::open_with(path, options, key.map_or(&KeyChoice::None, |given| &given.choice))?;
     let origin = Origin::open(process, &store, location, should_continue, progress)?;
     origin.start_tracking(true)?;
+    origin.fetch_snapshot()?;
     let tracking = origin.fetch()?;
     Ok(BranchWriter::lock(process, &store, BranchId::MAIN, Duration::ZERO, &|| false)?
         .fast_forward(&tracking.snapshot)?)

@@ -13,6 +13,7 @@ use maniac_crypto::{MasterKey, NONCE, Nonce, Purpose};
 pub const FORMAT: u32 = 1;
 pub const HEADER: usize = 52;
 const MAGIC: &[u8; 4] = b"MNSY";
+const SNAPSHOT_MAGIC: &[u8; 4] = b"MNSS";
 const PAGE_PREFIX: usize = 12;
 const CHECKSUM: usize = 8;
 /// A part ends with the page that reaches this size, before compression.
@@ -20,12 +21,11 @@ pub const PART_BYTES: usize = 8 << 20;
 const MAX_PAGE_SIZE: usize = 1 << 16;
 const ZSTD_LEVEL: i32 = 3;
 
+/// The last object of the snapshot.
+pub const SNAPSHOT: &str = "snapshot";
+
 pub fn commit_name(sequence: u64) -> String {
     format!("commits/{sequence:016x}")
-}
-
-pub fn part_name(id: u64, part: u32) -> String {
-    format!("parts/{id:016x}-{part:08x}")
 }
 
 /// Identifies a commit. The origin's first commit has the sequence number 1.
@@ -38,6 +38,8 @@ pub struct Position {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
+    /// True if the pages are all those of the database at `position`. There is no parent then.
+    pub is_snapshot: bool,
     pub position: Position,
     pub parent_id: u64,
     /// The id of the master key, or 0 without encryption.
@@ -54,8 +56,15 @@ pub enum Defect {
 }
 
 impl Header {
+    pub fn part_name(&self, part: u32) -> String {
+        match self.is_snapshot {
+            true => format!("snapshots/{:016x}-{part:08x}", self.position.sequence),
+            false => format!("parts/{:016x}-{part:08x}", self.position.id),
+        }
+    }
+
     fn encode(&self) -> Vec<u8> {
-        let mut out = [*MAGIC, FORMAT.to_le_bytes()].concat();
+        let mut out = [if self.is_snapshot { *SNAPSHOT_MAGIC } else { *MAGIC }, FORMAT.to_le_bytes()].concat();
         out.extend(
             [self.position.sequence, self.position.id, self.parent_id, self.key_id].map(u64::to_le_bytes).concat(),
         );
@@ -65,7 +74,9 @@ impl Header {
 
     /// Decodes the start of an object, without verifying its checksum.
     pub fn decode(object: &[u8]) -> Result<Header, Defect> {
-        let bytes = object.first_chunk::<HEADER>().filter(|bytes| bytes.starts_with(MAGIC));
+        let bytes = object
+            .first_chunk::<HEADER>()
+            .filter(|bytes| bytes.starts_with(MAGIC) || bytes.starts_with(SNAPSHOT_MAGIC));
         let bytes = bytes.ok_or(Defect::Corrupt("it does not start with a header"))?;
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
@@ -77,6 +88,7 @@ impl Header {
         }
         let position = Position { sequence: u64_at(8), id: u64_at(16) };
         Ok(Header {
+            is_snapshot: bytes.starts_with(SNAPSHOT_MAGIC),
             position,
             parent_id: u64_at(24),
             key_id: u64_at(32),

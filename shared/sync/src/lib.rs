@@ -13,17 +13,21 @@
 
 #![warn(missing_docs)]
 
+mod budget;
 mod clone;
 mod error;
 mod format;
 mod location;
+mod objects;
 mod origin;
+mod snapshots;
 mod tracking;
 
 pub use clone::clone;
 pub use error::SyncError;
 pub use location::Location;
-pub use origin::{Origin, Progress, Transfer};
+pub use objects::Progress;
+pub use origin::{Origin, Transfer};
 pub use tracking::{Divergence, TRACKING_BRANCH, Tracking};
 
 #[cfg(test)]

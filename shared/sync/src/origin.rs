@@ -1,19 +1,21 @@
 //! Fetches the origin's commits into the tracking branch, and pushes `main` as the next commit.
 
-use std::borrow::Cow;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_base::{BranchId, Kind, PageNo, PageSource};
+use maniac_base::{BranchId, PageSource};
 use maniac_connection::{BranchWriter, Process};
-use maniac_crypto::{KeyChoice, KeyId, MasterKey, fresh_nonce};
-use maniac_remote::{ObjectVersion, RemoteError, ShouldContinue, probe};
-use maniac_store::{Durability, Snapshot, Store, Task, TaskLock, Transaction, VersionRef};
+use maniac_crypto::KeyChoice;
+use maniac_remote::{ObjectVersion, ShouldContinue, probe};
+use maniac_store::{Durability, Snapshot, Store, Task, TaskLock, VersionRef};
 
+use crate::budget::Budget;
 use crate::error::{Result, SyncError};
-use crate::format::{self, Defect, HEADER, Header, PART_BYTES, Pages, Position, commit_name, part_name};
+use crate::format::{Header, Position, commit_name};
 use crate::location::Location;
+use crate::objects::{Objects, Progress, check_key, random, unreadable};
+use crate::snapshots::Snapshots;
 use crate::tracking::{TRACKING_BRANCH, Tracking, label};
 
 /// A tag with this prefix keeps a version until the outcome of its push is known.
@@ -22,9 +24,6 @@ const PUSH_TAG: &str = "maniac/push/";
 const COPY_TAG: &str = "maniac/pushed-by-copy";
 /// The most commits that are requested at once.
 const MAX_BATCH: u64 = 16;
-
-/// Receives the completed and the total bytes of a large commit.
-pub type Progress<'a> = &'a dyn Fn(u64, u64);
 
 /// The amount that an [`Origin`] has downloaded and uploaded.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,12 +38,11 @@ pub struct Transfer {
 pub struct Origin<'a> {
     process: &'a Arc<Process>,
     store: Arc<Store>,
-    location: Location,
-    key: Option<MasterKey>,
+    objects: Objects<'a>,
+    budget: Budget,
     /// Returns false once the caller has cancelled the sync.
     pub should_continue: ShouldContinue<'a>,
-    progress: Progress<'a>,
-    transfer: Cell<Transfer>,
+    fetched: Cell<u64>,
     _lock: TaskLock,
 }
 
@@ -71,18 +69,17 @@ impl<'a> Origin<'a> {
         Ok(Origin {
             process,
             store: store.clone(),
-            location,
-            key,
+            objects: Objects { location, key, should_continue, progress, bytes: Cell::new(0) },
+            budget: Budget::load(store),
             should_continue,
-            progress,
-            transfer: Cell::default(),
+            fetched: Cell::new(0),
             _lock,
         })
     }
 
     /// Returns what has been transferred so far.
     pub fn transfer(&self) -> Transfer {
-        self.transfer.get()
+        Transfer { commits: self.fetched.get(), bytes: self.objects.bytes.get() }
     }
 
     /// Makes the location the store's origin. It must be empty, or have the commits that the store
@@ -97,18 +94,18 @@ impl<'a> Origin<'a> {
             None => {
                 self.check_unused()?;
                 // Later pushes keep the mode, because several users may share the origin.
-                if let Some(folder) = self.location.bucket.folder() {
+                if let Some(folder) = self.objects.location.bucket.folder() {
                     folder.create_for(self.store.path())?;
                     folder.restrict_to(self.store.path())?;
                 }
             }
         }
-        probe(&self.location.bucket, self.should_continue)?;
+        probe(&self.objects.location.bucket, self.should_continue)?;
         self.start_tracking(tracking.is_none())
     }
 
     pub(crate) fn start_tracking(&self, creates_branch: bool) -> Result<()> {
-        self.location.save(&self.store)?;
+        self.objects.location.save(&self.store)?;
         if creates_branch {
             let main = self.store.refs().branch_by_id(BranchId::MAIN)?;
             self.store.refs().create_branch(TRACKING_BRANCH, &main.name, None)?;
@@ -117,17 +114,17 @@ impl<'a> Origin<'a> {
     }
 
     fn check_unused(&self) -> Result<()> {
-        if maniac_remote::has_backup(&self.location.bucket, self.should_continue)? {
+        if maniac_remote::has_backup(&self.objects.location.bucket, self.should_continue)? {
             return Err(self.mismatch("has a backup from maniac_remote: push to another prefix"));
         }
-        match read_header(&self.location, 1, self.should_continue)? {
+        match self.objects.read_header(&commit_name(1))? {
             Some(first) if self.pushed_snapshot(first.position)?.is_none() => Err(self.unrelated()),
             _ => Ok(()),
         }
     }
 
     fn check_has(&self, position: Position) -> Result<()> {
-        match read_header(&self.location, position.sequence, self.should_continue)? {
+        match self.objects.read_header(&commit_name(position.sequence))? {
             Some(header) if header.position == position => self.check_key(&header),
             _ => Err(self.mismatch(format!(
                 "lacks commit {} of this clone, so it was replaced or is another origin. To publish this store \
@@ -138,7 +135,7 @@ impl<'a> Origin<'a> {
     }
 
     fn check_key(&self, header: &Header) -> Result<()> {
-        check_key(self.location.url(), header, self.key.as_ref())
+        check_key(self.objects.location.url(), header, self.objects.key.as_ref())
     }
 
     fn tracking(&self) -> Result<Tracking> {
@@ -159,8 +156,13 @@ impl<'a> Origin<'a> {
         loop {
             let names = (1..=batch).map(|n| commit_name(position.sequence + n)).collect();
             let end = position.sequence + batch;
-            for object in
-                self.location.bucket.get_all(names, self.should_continue)?.into_iter().map_while(|object| object)
+            for object in self
+                .objects
+                .location
+                .bucket
+                .get_all(names, self.should_continue)?
+                .into_iter()
+                .map_while(|object| object)
             {
                 position = self.apply(position, &object)?;
             }
@@ -172,9 +174,20 @@ impl<'a> Origin<'a> {
         }
     }
 
+    /// Fills the empty tracking branch of a new clone from the origin's snapshot, if there is one.
+    pub(crate) fn fetch_snapshot(&self) -> Result<()> {
+        let mut writer = self.writer(Position::default())?;
+        if let Some((header, transaction)) = Snapshots(&self.objects).download(writer.head())? {
+            writer.set_label(label(header.position));
+            writer.commit(transaction, Durability::Normal)?;
+            self.budget.spend(&header, 0, self.objects.bytes.get());
+        }
+        Ok(())
+    }
+
     fn apply(&self, parent: Position, object: &[u8]) -> Result<Position> {
         let name = commit_name(parent.sequence + 1);
-        let header = Header::verify(object).map_err(|defect| unreadable(&self.location, &name, defect))?;
+        let header = Header::verify(object).map_err(|defect| unreadable(&self.objects.location, &name, defect))?;
         if (header.position.sequence, header.parent_id) != (parent.sequence + 1, parent.id) {
             return Err(self.unrelated());
         }
@@ -189,36 +202,12 @@ impl<'a> Origin<'a> {
         if header.position.id >> 32 == self.id_prefix() && !self.has_commits_of_copy()? {
             self.store.refs().create_tag(COPY_TAG, writer.head().branch(), None)?;
         }
-        let mut transaction = Transaction::new(writer.head().clone());
-        for part in 0..header.part {
-            let name = part_name(header.position.id, part);
-            let object = self.location.bucket.get(&name, self.should_continue)?;
-            let (object, _) =
-                object.ok_or_else(|| unreadable(&self.location, &name, Defect::Corrupt("it is missing")))?;
-            self.write_pages(&mut transaction, &name, &object, &Header { part, ..header })?;
-            (self.progress)(u64::from(part + 1) * PART_BYTES as u64, u64::from(header.part + 1) * PART_BYTES as u64);
-        }
-        self.write_pages(&mut transaction, &name, object, &header)?;
-        transaction.truncate(header.page_count);
+        let (page_count, before) = (writer.head().page_count(), self.objects.bytes.get());
+        let transaction = self.objects.download(writer.head(), &name, object, &header)?;
         writer.commit(transaction, Durability::Normal)?;
-        self.count(1, 0);
+        self.budget.spend(&header, page_count, self.objects.bytes.get() - before);
+        self.fetched.update(|commits| commits + 1);
         Ok(header.position)
-    }
-
-    fn write_pages(&self, transaction: &mut Transaction, name: &str, object: &[u8], expected: &Header) -> Result<()> {
-        let failed = |defect| unreadable(&self.location, name, defect);
-        if Header::verify(object).map_err(failed)? != *expected {
-            return Err(failed(Defect::Corrupt("it belongs to another commit")));
-        }
-        let base = transaction.base().clone();
-        for change in Pages::decode(object, self.key.as_ref()).map_err(failed)?.iter(expected.page_size) {
-            let page = change.apply(&base_page(Some(&base), change.page_no())?);
-            let page = page.filter(|_| (1..=expected.page_count).contains(&change.page_no().0));
-            let page = page.ok_or_else(|| failed(Defect::Corrupt("a page does not fit the tracking branch")))?;
-            transaction.write(change.page_no(), &page)?;
-        }
-        self.count(0, object.len());
-        Ok(())
     }
 
     /// Fetches, and then creates the next commit from the head of `main`. Returns false if there
@@ -238,58 +227,44 @@ impl<'a> Origin<'a> {
         }
         let position = Position {
             sequence: tracking.commits() + 1,
-            id: self.id_prefix() << 32 | u64::from(self.random()? as u32),
+            id: self.id_prefix() << 32 | u64::from(random(&self.store)? as u32),
         };
         self.store.refs().create_tag(&tag_name(position), BranchId::MAIN, Some(VersionRef::Version(main.version())))?;
-        let (header, pages) = self.upload_parts(&tracking, &main, position)?;
-        let (bucket, object) = (&self.location.bucket, self.encode(&header, &pages)?);
+        let (bucket, before) = (&self.objects.location.bucket, self.objects.bytes.get());
+        let mut header = self.objects.header(&main, position, tracking.position.id);
+        let base = (tracking.commits() > 0).then_some(&tracking.snapshot);
+        let object = self.objects.upload_parts(base, &main, &mut header)?;
         if bucket.swap(&commit_name(position.sequence), &ObjectVersion::ABSENT, object, self.should_continue)?.is_some()
         {
             self.record_push(position, &main)?;
-            return self.remove_tags(position).map(|()| true);
+            self.remove_tags(position)?;
+            self.budget.spend(&header, tracking.snapshot.page_count(), self.objects.bytes.get() - before);
+            return self.compact().map(|()| true);
         }
         // The client repeats a request whose response was lost, so the commit may be this one.
         self.fetch()?;
-        match read_header(&self.location, position.sequence, self.should_continue)? {
-            Some(winner) if winner.position == position => return Ok(true),
-            Some(_) => (0..header.part)
-                .try_for_each(|part| bucket.delete(&part_name(position.id, part), self.should_continue))?,
+        match self.objects.read_header(&commit_name(position.sequence))? {
+            Some(winner) if winner.position == position => return self.compact().map(|()| true),
+            Some(_) => {
+                (0..header.part).try_for_each(|part| bucket.delete(&header.part_name(part), self.should_continue))?
+            }
             // The server has refused two concurrent writes, and this one may still arrive.
             None => {}
         }
         Err(self.pull_first())
     }
 
-    /// Uploads all but the last part of a commit, and returns that one.
-    fn upload_parts(&self, tracking: &Tracking, main: &Snapshot, position: Position) -> Result<(Header, Pages)> {
-        let (page_size, page_count) = (main.page_size() as u32, main.page_count());
-        let key_id = self.key.as_ref().map_or(0, |key| key.id().0);
-        let mut header = Header { position, parent_id: tracking.position.id, key_id, page_size, page_count, part: 0 };
-        let base = (tracking.commits() > 0).then_some(&tracking.snapshot);
-        let numbers =
-            base.map_or_else(|| Ok((1..=page_count).map(PageNo).collect()), |base| base.differing_pages(main))?;
-        let mut pages = Pages::default();
-        for (done, no) in numbers.iter().enumerate() {
-            let (old, new) = (base_page(base, *no)?, main.page(*no)?);
-            if old != new {
-                pages.push(*no, &old, &new);
-            }
-            if pages.byte_count() >= PART_BYTES {
-                let object = self.encode(&header, &std::mem::take(&mut pages))?;
-                self.location.bucket.put(&part_name(position.id, header.part), object, self.should_continue)?;
-                header.part += 1;
-                main.release();
-                (self.progress)(done as u64 * u64::from(page_size), numbers.len() as u64 * u64::from(page_size));
+    /// Compacts the origin after a push, if that may be due. The push has succeeded in any case.
+    fn compact(&self) -> Result<()> {
+        let tracking = self.tracking()?;
+        if self.budget.is_spent(tracking.position) {
+            match Snapshots(&self.objects).compact(&tracking) {
+                Ok(bytes) => self.budget.set(tracking.position, bytes),
+                Err(_) if !(self.should_continue)() => {}
+                Err(error) => tracing::error!(%error, "cannot compact the origin; the next push tries again"),
             }
         }
-        Ok((header, pages))
-    }
-
-    fn encode(&self, header: &Header, pages: &Pages) -> Result<Vec<u8>> {
-        let nonce = fresh_nonce(self.random()?, self.store.disk().monotonic_ns(), &label(header.position));
-        let object = pages.encode(header, self.key.as_ref().map(|key| (key, nonce)));
-        self.count(0, object.len());
-        Ok(object)
+        Ok(())
     }
 
     /// Returns the upper half of this store's commit ids, which its backups share.
@@ -343,16 +318,8 @@ impl<'a> Origin<'a> {
         Ok(writer)
     }
 
-    fn count(&self, commits: u64, bytes: usize) {
-        self.transfer.update(|total| Transfer { commits: total.commits + commits, bytes: total.bytes + bytes as u64 });
-    }
-
-    fn random(&self) -> Result<u128> {
-        self.store.disk().random().map_err(SyncError::io(self.store.path(), "find a random number for"))
-    }
-
     fn mismatch(&self, reason: impl Into<String>) -> SyncError {
-        SyncError::mismatch(self.location.url(), reason)
+        SyncError::mismatch(self.objects.location.url(), reason)
     }
 
     fn unrelated(&self) -> SyncError {
@@ -360,50 +327,10 @@ impl<'a> Origin<'a> {
     }
 
     fn pull_first(&self) -> SyncError {
-        SyncError::PullFirst { url: self.location.url().to_owned() }
+        SyncError::PullFirst { url: self.objects.location.url().to_owned() }
     }
 }
 
 fn tag_name(position: Position) -> String {
     format!("{PUSH_TAG}{}-{:016x}", position.sequence, position.id)
-}
-
-/// Returns the page that a change is made from. Page 1 has none, because each clone has its own
-/// counters there.
-fn base_page(base: Option<&Snapshot>, no: PageNo) -> Result<Cow<'_, [u8]>> {
-    let base = base.filter(|base| (2..=base.page_count()).contains(&no.0));
-    Ok(base.map(|base| base.page(no)).transpose()?.unwrap_or_default())
-}
-
-/// Returns the header of a commit, or `None` if the origin does not have it.
-pub(crate) fn read_header(
-    location: &Location,
-    sequence: u64,
-    should_continue: ShouldContinue<'_>,
-) -> Result<Option<Header>> {
-    let name = commit_name(sequence);
-    let bytes = match location.bucket.get_range(&name, 0..HEADER as u64, should_continue) {
-        Err(error) if error.kind() == Kind::NotFound => None,
-        bytes => Some(bytes?),
-    };
-    bytes.map(|bytes| Header::decode(&bytes).map_err(|defect| unreadable(location, &name, defect))).transpose()
-}
-
-pub(crate) fn check_key(url: &str, header: &Header, key: Option<&MasterKey>) -> Result<()> {
-    let reason = match (header.key_id, key.map(MasterKey::id)) {
-        (needed, given) if needed == given.map_or(0, |id| id.0) => return Ok(()),
-        (0, _) => "is not encrypted, so it cannot be used with a key".to_owned(),
-        (needed, _) => {
-            format!(r#"is encrypted with key {}: name that key with the option {{"keyfile": "PATH"}}"#, KeyId(needed))
-        }
-    };
-    Err(SyncError::mismatch(url, reason))
-}
-
-fn unreadable(location: &Location, name: &str, defect: Defect) -> SyncError {
-    let url = location.url().to_owned();
-    SyncError::Remote(match defect {
-        Defect::Corrupt(reason) => RemoteError::Corrupt { url, object: name.to_owned(), reason: reason.to_owned() },
-        Defect::Newer(found) => RemoteError::NewerFormat { url, found, supported: format::FORMAT },
-    })
 }

@@ -60,6 +60,7 @@ pub type ShouldContinue<'a> = &'a dyn Fn() -> bool;
 pub struct ListedObject {
     /// The name, relative to the prefix.
     pub name: String,
+    /// The size.
     pub bytes: u64,
     /// Milliseconds since 1970-01-01 UTC.
     pub written_ms: i64,
@@ -466,7 +467,7 @@ impl Bucket {
     }
 
     /// Lists all objects under the prefix.
-    pub(crate) fn list(&self, should_continue: ShouldContinue<'_>) -> Result<Vec<ListedObject>, RemoteError> {
+    pub fn list(&self, should_continue: ShouldContinue<'_>) -> Result<Vec<ListedObject>, RemoteError> {
         let (storage, prefix) = (self.storage(), self.location.prefix.clone());
         let list = async move { storage.list(Some(&prefix)).try_collect::<Vec<_>>().await };
         let listed = self.wait("listing object storage", list, should_continue)?;

@@ -1,0 +1,60 @@
+//! Decides without a request whether a new clone still costs at most twice the download of the data.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use maniac_disk::{read_whole, replace_whole};
+use maniac_store::Store;
+
+use crate::format::{Header, Position};
+
+const NAME: &str = "SYNC_BUDGET";
+
+/// Twice the size of the data minus the cost of a clone, in compressed bytes, estimated from below.
+/// It is saved when dropped. Losing it only makes the next push measure both sizes.
+pub struct Budget {
+    store: Arc<Store>,
+    saved: [u64; 2],
+    /// The id of a commit, and the budget after it.
+    state: Cell<[u64; 2]>,
+}
+
+impl Budget {
+    pub fn load(store: &Arc<Store>) -> Budget {
+        let bytes = read_whole(&**store.disk(), &store.path().join(NAME), 64).unwrap_or_default();
+        let saved = serde_json::from_slice(&bytes).unwrap_or_default();
+        Budget { store: store.clone(), saved, state: Cell::new(saved) }
+    }
+
+    pub fn is_spent(&self, position: Position) -> bool {
+        self.after(position.id) == 0
+    }
+
+    fn after(&self, commit_id: u64) -> u64 {
+        let [id, bytes] = self.state.get();
+        if id == commit_id { bytes } else { 0 }
+    }
+
+    pub fn set(&self, position: Position, bytes: u64) {
+        self.state.set([position.id, bytes]);
+    }
+
+    /// Accounts for a commit or snapshot of `bytes`, which follows a state of `old_page_count` pages.
+    pub fn spend(&self, header: &Header, old_page_count: u32, bytes: u64) {
+        let truncated = u64::from(old_page_count.saturating_sub(header.page_count)) * u64::from(header.page_size);
+        // A commit adds its size to a clone's cost, and may erase as much data.
+        let rest = self.after(header.parent_id).saturating_sub(bytes + 2 * (bytes + truncated));
+        self.set(header.position, if header.parent_id == 0 { bytes } else { rest });
+    }
+}
+
+impl Drop for Budget {
+    fn drop(&mut self) {
+        let (text, path) = (format!("{:?}", self.state.get()), self.store.path().join(NAME));
+        if self.state.get() != self.saved
+            && let Err(error) = replace_whole(&**self.store.disk(), &path, |file| file.write_all_at(text.as_bytes(), 0))
+        {
+            tracing::warn!(path = %path.display(), %error, "cannot save the estimate of a clone's cost");
+        }
+    }
+}

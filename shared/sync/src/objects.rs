@@ -1,0 +1,169 @@
+//! Transfers the pages of a commit or a snapshot, as a series of objects.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+
+use maniac_base::{Kind, PageNo, PageSource};
+use maniac_crypto::{KeyId, MasterKey, fresh_nonce};
+use maniac_remote::{RemoteError, ShouldContinue};
+use maniac_store::{Snapshot, Store, Transaction};
+
+use crate::error::{Result, SyncError};
+use crate::format::{self, Defect, HEADER, Header, PART_BYTES, Pages, Position};
+use crate::location::Location;
+use crate::tracking::label;
+
+/// Receives the completed and the total bytes of a large commit.
+pub type Progress<'a> = &'a dyn Fn(u64, u64);
+
+pub struct Objects<'a> {
+    pub location: Location,
+    pub key: Option<MasterKey>,
+    pub should_continue: ShouldContinue<'a>,
+    pub progress: Progress<'a>,
+    /// The size of all transferred objects.
+    pub bytes: Cell<u64>,
+}
+
+impl Objects<'_> {
+    /// Returns the header of the first object of a commit.
+    pub fn header(&self, content: &Snapshot, position: Position, parent_id: u64) -> Header {
+        let (page_size, page_count) = (content.page_size() as u32, content.page_count());
+        let key_id = self.key.as_ref().map_or(0, |key| key.id().0);
+        Header { is_snapshot: false, position, parent_id, key_id, page_size, page_count, part: 0 }
+    }
+
+    /// Uploads all but the last part of the difference from `base`, and returns that one. Its
+    /// header is left in `header`.
+    pub fn upload_parts(&self, base: Option<&Snapshot>, content: &Snapshot, header: &mut Header) -> Result<Vec<u8>> {
+        let last = self.encode(base, content, header, &mut |header, object| {
+            self.count(&object);
+            Ok(self.location.bucket.put(&header.part_name(header.part), object, self.should_continue)?)
+        })?;
+        self.count(&last);
+        Ok(last)
+    }
+
+    /// Returns the size that all pages of `content` would have as objects.
+    pub fn measure(&self, content: &Snapshot, mut header: Header) -> Result<u64> {
+        let mut bytes = 0;
+        let last = self.encode(None, content, &mut header, &mut |_, object| {
+            bytes += object.len();
+            if (self.should_continue)() {
+                Ok(())
+            } else {
+                Err(RemoteError::Interrupted { what: "compacting the origin" }.into())
+            }
+        })?;
+        Ok((bytes + last.len()) as u64)
+    }
+
+    fn encode(
+        &self,
+        base: Option<&Snapshot>,
+        content: &Snapshot,
+        header: &mut Header,
+        take_part: &mut dyn FnMut(&Header, Vec<u8>) -> Result<()>,
+    ) -> Result<Vec<u8>> {
+        let encode = |header: &Header, pages: Pages| -> Result<Vec<u8>> {
+            let store = content.store();
+            let nonce = fresh_nonce(random(store)?, store.disk().monotonic_ns(), &label(header.position));
+            Ok(pages.encode(header, self.key.as_ref().map(|key| (key, nonce))))
+        };
+        let all = || Ok((1..=content.page_count()).map(PageNo).collect());
+        let numbers = base.map_or_else(all, |base| base.differing_pages(content))?;
+        let (mut pages, page_size) = (Pages::default(), u64::from(header.page_size));
+        for (done, no) in numbers.iter().enumerate() {
+            let (old, new) = (base_page(base, *no)?, content.page(*no)?);
+            if old != new {
+                pages.push(*no, &old, &new);
+            }
+            if pages.byte_count() >= PART_BYTES {
+                take_part(header, encode(header, std::mem::take(&mut pages))?)?;
+                header.part += 1;
+                content.release();
+                (self.progress)(done as u64 * page_size, numbers.len() as u64 * page_size);
+            }
+        }
+        encode(header, pages)
+    }
+
+    /// Applies the object `name`, which has `header`, and its earlier parts to `base`.
+    pub fn download(&self, base: &Snapshot, name: &str, object: &[u8], header: &Header) -> Result<Transaction> {
+        let mut transaction = Transaction::new(base.clone());
+        for part in 0..header.part {
+            let name = header.part_name(part);
+            let object = self.location.bucket.get(&name, self.should_continue)?;
+            let (object, _) =
+                object.ok_or_else(|| unreadable(&self.location, &name, Defect::Corrupt("it is missing")))?;
+            self.write_pages(&mut transaction, &name, &object, &Header { part, ..*header })?;
+            (self.progress)(u64::from(part + 1) * PART_BYTES as u64, u64::from(header.part + 1) * PART_BYTES as u64);
+        }
+        self.write_pages(&mut transaction, name, object, header)?;
+        transaction.truncate(header.page_count);
+        Ok(transaction)
+    }
+
+    fn write_pages(&self, transaction: &mut Transaction, name: &str, object: &[u8], expected: &Header) -> Result<()> {
+        let failed = |defect| unreadable(&self.location, name, defect);
+        if Header::verify(object).map_err(failed)? != *expected {
+            return Err(failed(Defect::Corrupt("it belongs to another commit")));
+        }
+        let base = transaction.base().clone();
+        for change in Pages::decode(object, self.key.as_ref()).map_err(failed)?.iter(expected.page_size) {
+            let page = change.apply(&base_page(Some(&base), change.page_no())?);
+            let page = page.filter(|_| (1..=expected.page_count).contains(&change.page_no().0));
+            let page = page.ok_or_else(|| failed(Defect::Corrupt("a page does not fit the tracking branch")))?;
+            transaction.write(change.page_no(), &page)?;
+        }
+        self.count(object);
+        Ok(())
+    }
+
+    fn count(&self, object: &[u8]) {
+        self.bytes.update(|bytes| bytes + object.len() as u64);
+    }
+
+    pub fn read_header(&self, name: &str) -> Result<Option<Header>> {
+        read_header(&self.location, name, self.should_continue)
+    }
+}
+
+pub fn random(store: &Store) -> Result<u128> {
+    store.disk().random().map_err(SyncError::io(store.path(), "find a random number for"))
+}
+
+/// Returns the page that a change is made from. Page 1 has none, because each clone has its own
+/// counters there.
+fn base_page(base: Option<&Snapshot>, no: PageNo) -> Result<Cow<'_, [u8]>> {
+    let base = base.filter(|base| (2..=base.page_count()).contains(&no.0));
+    Ok(base.map(|base| base.page(no)).transpose()?.unwrap_or_default())
+}
+
+/// Returns the header of an object, or `None` if the origin does not have it.
+pub fn read_header(location: &Location, name: &str, should_continue: ShouldContinue<'_>) -> Result<Option<Header>> {
+    let bytes = match location.bucket.get_range(name, 0..HEADER as u64, should_continue) {
+        Err(error) if error.kind() == Kind::NotFound => None,
+        bytes => Some(bytes?),
+    };
+    bytes.map(|bytes| Header::decode(&bytes).map_err(|defect| unreadable(location, name, defect))).transpose()
+}
+
+pub fn check_key(url: &str, header: &Header, key: Option<&MasterKey>) -> Result<()> {
+    let reason = match (header.key_id, key.map(MasterKey::id)) {
+        (needed, given) if needed == given.map_or(0, |id| id.0) => return Ok(()),
+        (0, _) => "is not encrypted, so it cannot be used with a key".to_owned(),
+        (needed, _) => {
+            format!(r#"is encrypted with key {}: name that key with the option {{"keyfile": "PATH"}}"#, KeyId(needed))
+        }
+    };
+    Err(SyncError::mismatch(url, reason))
+}
+
+pub fn unreadable(location: &Location, name: &str, defect: Defect) -> SyncError {
+    let url = location.url().to_owned();
+    SyncError::Remote(match defect {
+        Defect::Corrupt(reason) => RemoteError::Corrupt { url, object: name.to_owned(), reason: reason.to_owned() },
+        Defect::Newer(found) => RemoteError::NewerFormat { url, found, supported: format::FORMAT },
+    })
+}

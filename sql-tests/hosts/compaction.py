@@ -1,0 +1,93 @@
+"""An origin's snapshot bounds the cost of a clone, and is never needed for correctness."""
+
+import contextlib
+import os
+import pathlib
+import shutil
+import sqlite3
+
+from branching import assert_same, call, numbers, open_store
+from following import maniac, maniac_json, run_case, value
+
+ORIGIN = pathlib.Path("origin")
+SNAPSHOT = ORIGIN / "snapshot"
+
+
+def publish(count, size=1000):
+    hub = open_store("hub")
+    hub.executescript(f"""PRAGMA secure_delete = ON; CREATE TABLE t(id INTEGER PRIMARY KEY, v);
+        INSERT INTO t SELECT i, randomblob({size}) FROM {numbers(count)}; SELECT maniac_push('origin')""")
+    return hub
+
+
+def clone(name, origin="origin"):
+    call(sqlite3.connect(":memory:"), "clone", origin, f"{name}.maniac")
+    return open_store(name)
+
+
+def sequence(path):
+    return int.from_bytes(path.read_bytes()[8:16], "little") if path.exists() else 0
+
+
+def assert_cheap(db):
+    """Clones a copy of the origin without the pages of older commits, and publishes that clone."""
+    name, start, cost = f"v{value(db, 'SELECT commits FROM maniac_origin')}", sequence(SNAPSHOT), 0
+    for path in filter(pathlib.Path.is_file, shutil.copytree(ORIGIN, pathlib.Path(name)).rglob("*")):
+        if path.parent.name in ("commits", "parts") and sequence(path) <= start:
+            os.truncate(path, 52)
+        else:
+            cost += path.stat().st_size
+    with contextlib.closing(clone(name, name)) as new:
+        assert_same(new, db)
+        call(new, "branch_drop", "maniac/origin")
+        assert cost <= 2 * call(new, "push", f"{name}-again")["bytes"], name
+
+
+def many_pushes():
+    devices, offline, snapshots = [publish(60), clone("laptop")], clone("offline"), set()
+    offline.execute("INSERT INTO t VALUES (0, 'offline')")
+    updates = [f"UPDATE t SET v = randomblob(1000) WHERE id % 10 = {n % 10}" for n in range(20)]
+    for n, sql in enumerate([*updates, "DELETE FROM t WHERE id > 30", "PRAGMA secure_delete = OFF; DELETE FROM t WHERE id > 4; VACUUM"]):
+        devices[n % 2].executescript(f"SELECT maniac_pull(); {sql}; SELECT maniac_push()")
+        assert_cheap(devices[n % 2])
+        snapshots.add(sequence(SNAPSHOT))
+    assert len(snapshots) <= 5, snapshots
+    offline.executescript("SELECT maniac_pull(); SELECT maniac_push()")
+    assert value(clone("new"), "SELECT count(*) FROM t") == 5
+
+
+def faults():
+    hub, parts = publish(90, 100_000), ORIGIN / "snapshots"
+    rewrite, edit = "UPDATE t SET v = randomblob(100000); SELECT maniac_push()", "INSERT INTO t(v) VALUES (1); SELECT maniac_push()"
+    parts.touch()
+    hub.executescript(rewrite)
+    assert not SNAPSHOT.exists()
+    # The origin and the store now look like those of a release without snapshots.
+    parts.unlink()
+    os.remove("hub.maniac/SYNC_BUDGET")
+    hub.executescript(edit)
+    assert_cheap(hub)
+    older = SNAPSHOT.read_bytes()
+    hub.executescript(rewrite)
+    assert [sequence(part) for part in parts.iterdir()] == [4]
+    for name, content in ("without_parts", older), ("torn", older[:100]):
+        SNAPSHOT.write_bytes(content)
+        assert_same(clone(name), hub)
+    open_store("torn").executescript(edit)
+    call(hub, "pull")
+    assert_cheap(hub)
+
+
+def encryption():
+    pathlib.Path("key").write_bytes(os.urandom(32))
+    key = "--keyfile", "key"
+    maniac("sql", "hub.maniac", "--create", *key, """CREATE TABLE t AS SELECT 'secret' v, randomblob(9000) b;
+        SELECT maniac_push('origin'); UPDATE t SET b = randomblob(9000); SELECT maniac_push()""")
+    assert b"secret" not in SNAPSHOT.read_bytes() and SNAPSHOT.read_bytes()[52:56] != bytes.fromhex("28b52ffd")
+    for commit in ORIGIN.glob("commits/*"):
+        os.truncate(commit, 52)
+    maniac("clone", "origin", "laptop.maniac", *key)
+    assert maniac_json("sql", "laptop.maniac", *key, "SELECT v FROM t") == [{"v": "secret"}]
+
+
+run_case(globals())
