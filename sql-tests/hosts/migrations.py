@@ -198,31 +198,29 @@ def kills():
 def refusals():
     db = create()
     db.executescript(f"""CREATE TRIGGER audit AFTER UPDATE ON notes BEGIN INSERT INTO events VALUES (1, 1, 1); END;
-        CREATE TABLE child(user REFERENCES users ON DELETE CASCADE); CREATE TABLE large AS SELECT i FROM {numbers(10001)}""")
+        INSERT INTO users(name) SELECT i FROM {numbers(10001)}; INSERT INTO events(name) SELECT name FROM users""")
     head = value(db, "SELECT version FROM maniac_store")
     for script, reason in {
-        "UPDATE users SET score = (SELECT max(score) FROM users)": "subquery",
-        "UPDATE users SET score = n.score FROM notes n WHERE n.name = users.name": "subquery",
-        "DELETE FROM users WHERE name IN search": "subquery",
-        "CREATE TABLE x AS SELECT 1 FROM users, notes": "subquery",
-        "CREATE TABLE x AS SELECT DISTINCT name FROM users": "combines",
-        "CREATE TABLE x AS SELECT count(*) FROM users": "aggregate",
-        "CREATE TABLE x AS SELECT sum(score) FROM users": "aggregate",
-        "UPDATE users SET score = random()": "random",
-        "UPDATE users SET name = datetime('now')": "current time",
-        "CREATE TABLE x(a, at DEFAULT CURRENT_TIMESTAMP); INSERT INTO x(a) SELECT name FROM users": "statement 2",
+        "UPDATE users SET score = (SELECT max(score) FROM users)": "also changes",
+        "UPDATE pairs SET price = u.price FROM users u WHERE u.name > pairs.name": "without an equality",
+        "DELETE FROM users WHERE name IN search": "virtual",
+        "CREATE TABLE x AS SELECT 1 FROM notes, users": "without an equality",
+        "CREATE TABLE x AS SELECT DISTINCT lower(name) FROM users": "combines",
+        "CREATE TABLE x AS SELECT count(*) FROM users": "combines",
+        "CREATE TABLE x AS SELECT sum(score) FROM users": "combines",
+        "DELETE FROM users WHERE random() > 0": "random",
+        "UPDATE users SET score = random(); UPDATE users SET price = score": "statement 2",
         "CREATE TABLE x(a UNIQUE); INSERT OR IGNORE INTO x SELECT name FROM users": "IGNORE",
         "CREATE TABLE x(a UNIQUE ON CONFLICT REPLACE); INSERT INTO x SELECT name FROM users": "IGNORE",
         "CREATE TABLE x(id INTEGER PRIMARY KEY, a); INSERT INTO x(a) SELECT name FROM users": "new ids",
         "CREATE TABLE x(id INTEGER PRIMARY KEY); INSERT INTO x SELECT score FROM users": "new ids",
         "CREATE TABLE x AS SELECT name FROM users; UPDATE x SET name = rowid": "rowids",
         "UPDATE notes SET score = 1": "trigger",
-        "PRAGMA foreign_keys = ON; DROP TABLE users": "foreign keys",
-        "INSERT INTO large VALUES (0)": "10000 rows",
+        "INSERT INTO users(id) VALUES (0)": "10000 rows",
         "DELETE FROM search": "virtual",
         "VACUUM": "can only have",
         "ALTER TABLE missing ADD x": "no such table",
-        "-- nothing": "no statement",
+        "-- THIS OPERATION CANNOT BE WRITTEN AS SQL": "RunPython",
     }.items():
         fails(lambda: call(db, "migration_start", "m", script), reason)
     assert value(db, "SELECT version FROM maniac_store") == head
@@ -263,6 +261,62 @@ def new_foreign_keys_and_statistics():
     call(db, "migration_cutover", "m")
     assert_equals_offline(db, "m", script)
     assert sorted(rows(db, "SELECT tbl, ifnull(idx, ''), stat FROM sqlite_stat1")) == statistics
+
+
+def lookups_in_large_tables():
+    """The changes need several runs, which share parents and produce equal rows without a key."""
+    db = create()
+    db.execute(f"INSERT INTO events SELECT 'e', i % 2, i % 300 FROM {numbers(12000)}")
+    script = """CREATE TABLE log(name); INSERT INTO log VALUES ('n1'); INSERT INTO log SELECT name FROM users;
+        UPDATE events SET name = (SELECT name FROM users WHERE id = events.score)"""
+    call(db, "migration_start", "m", script)
+    db.executescript("UPDATE users SET name = 'n' || id % 3; DELETE FROM users WHERE id = 7; DELETE FROM events WHERE score = 8")
+    call(db, "migration_cutover", "m")
+    assert_equals_offline(db, "m", script)
+
+
+def enforced_foreign_keys():
+    db, warnings = create(), lambda name: value(db, "SELECT warnings FROM maniac_migrations WHERE name = ?", name)
+    db.executescript("""PRAGMA foreign_keys = ON; CREATE TABLE kept(user REFERENCES users);
+        CREATE TABLE child(user REFERENCES users ON DELETE CASCADE); INSERT INTO child VALUES (1), (20)""")
+    call(db, "migration_start", "m", script := "DELETE FROM users WHERE score < 10")
+    db.executescript("INSERT INTO child VALUES (2), (21); INSERT INTO kept VALUES (3)")
+    fails(lambda: call(db, "migration_cutover", "m"), "held", "no row of users")
+    db.execute("UPDATE kept SET user = 20")
+    call(db, "migration_start", "m", script)
+    db.execute("UPDATE users SET score = 0 WHERE id = 20")
+    fails(lambda: call(db, "migration_cutover", "m"), "held", "a row of kept refers to it")
+    db.execute("DELETE FROM kept")
+    call(open_store(), "migration_cutover", "m")
+    assert (rows(db, "SELECT * FROM child"), warnings("m")) == ([(21,)], None)
+    call(db, "migration_start", "rebuild", REBUILD)
+    assert "statement 3 (DROP TABLE users) cascades" in warnings("rebuild") and "child" in warnings("rebuild")
+    db.execute("INSERT INTO child VALUES (22)")
+    call(db, "migration_cutover", "rebuild")
+    assert_equals_offline(db, "rebuild", "PRAGMA foreign_keys = ON;" + REBUILD)
+
+
+def scripts_of_the_command():
+    db = create()
+    db.executescript("CREATE TABLE child(user REFERENCES users ON DELETE CASCADE); INSERT INTO child VALUES (1), (2)")
+    for script, *flags in ("-- nothing",), ("DELETE FROM users WHERE id = 1",), ("DELETE FROM users WHERE id = 2", "--foreign-keys"):
+        subprocess.run([MANIAC, "migrate", "s.maniac", "-", *flags], input=script, text=True, check=True, stdout=subprocess.DEVNULL)
+    assert rows(db, "SELECT * FROM child") == [(1,)]
+    os.mkdir("001_init")
+    pathlib.Path("001_init/migration.sql").write_text("DROP TABLE child")
+    maniac("migrate", "s.maniac", "001_init/migration.sql")
+    assert value(db, "SELECT state FROM maniac_migrations WHERE name = '001_init'") == "Completed"
+
+
+def a_rollback_of_a_lookup():
+    db = create()
+    call(db, "migration_start", "m", "ALTER TABLE notes ADD owner; UPDATE notes SET owner = (SELECT name FROM users WHERE id = notes.score)")
+    call(db, "migration_cutover", "m")
+    db.executescript("INSERT INTO users(id, name) VALUES (900, 'kim'); INSERT INTO notes VALUES ('new', 1, 1, 900, 'other')")
+    fails(lambda: call(db, "migration_rollback", "m"), "cannot hold 1")
+    db.execute("UPDATE notes SET owner = 'kim' WHERE key = 'new'")
+    call(db, "migration_rollback", "m")
+    assert rows(db, "SELECT n.*, u.name FROM notes n, users u WHERE key = 'new' AND id = 900") == [("new", "1", 1, 900, "kim")]
 
 
 def rollbacks():

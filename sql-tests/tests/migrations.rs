@@ -14,7 +14,7 @@ fn scripts_of_django_alembic_and_rails_equal_offline_migrations() {
 
 #[test]
 fn large_backlogs_are_replayed_without_history() {
-    run_cases("migrations.py", &["many_changes_without_history"]);
+    run_cases("migrations.py", &["many_changes_without_history", "lookups_in_large_tables"]);
 }
 
 #[test]
@@ -29,10 +29,21 @@ fn unsafe_scripts_and_rows_are_named() {
 
 #[test]
 fn a_rollback_keeps_later_writes_or_lists_them() {
-    run_cases("migrations.py", &["rollbacks", "a_rollback_after_vacuum"]);
+    run_cases("migrations.py", &["rollbacks", "a_rollback_after_vacuum", "a_rollback_of_a_lookup"]);
 }
 
 #[test]
 fn other_features_go_through_a_cutover() {
     run_cases("migrations.py", &["history_mirrors_and_buckets", "cluster"]);
+}
+
+#[test]
+fn a_script_means_what_its_tool_and_its_connection_mean() {
+    run_cases("migrations.py", &["enforced_foreign_keys", "scripts_of_the_command"]);
+    run_cases("migration_histories.py", &["example_history"]);
+}
+
+#[test]
+fn random_lookups_equal_offline_migrations() {
+    run_cases("migration_histories.py", &["each_lookup", "random_lookups"]);
 }

@@ -112,7 +112,7 @@ fn reverts() {
 fn migrate(script: &str, writes: &str, check: impl FnOnce(&Connection, Migration<'_>)) {
     let folder = TempDir::new().unwrap();
     let (db, main) = open(&folder, "s", "main", BASE);
-    let mut migration = Migration::create(&main, "m", script, OBSERVER).expect(script);
+    let mut migration = Migration::create(&main, "m", script, false, OBSERVER).expect(script);
     migration.prepare().unwrap();
     db.execute_batch(writes).unwrap();
     check(&db, migration);

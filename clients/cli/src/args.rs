@@ -474,16 +474,20 @@ pub struct Reset {
 #[derive(clap::Args)]
 pub struct Migrate {
     pub store: PathBuf,
-    /// The SQL script. Running it again resumes an interrupted migration [default: list the
-    /// migrations]
+    /// The SQL script, or - for standard input. Running it again resumes an interrupted migration
+    /// [default: list the migrations]
     #[arg(group = "action")]
     pub script: Option<PathBuf>,
-    /// The migration's name [default: the script's file name without its extension]
+    /// The migration's name [default: the script's file name without its extension, or the folder
+    /// of a migration.sql or an up.sql]
     #[arg(long, requires = "script")]
     pub name: Option<String>,
     /// The branch to migrate [default: main]
     #[arg(short, long)]
     pub branch: Option<String>,
+    /// Enforce foreign keys, with their actions, until the script turns them off
+    #[arg(long, requires = "script")]
+    pub foreign_keys: bool,
     /// Stop when the migration is ready for its cutover
     #[arg(long, requires = "script")]
     pub no_cutover: bool,

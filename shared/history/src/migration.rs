@@ -61,6 +61,12 @@ pub struct Record {
     pub percent: u8,
     /// Why the migration has failed, or why its cutover is held.
     pub error: Option<String>,
+    /// True if the connection that started the migration enforced foreign keys.
+    pub foreign_keys: bool,
+    /// The current time for the script, in milliseconds since 1970.
+    pub started_ms: i64,
+    /// The warnings about the script, one line each.
+    pub warnings: Vec<String>,
 }
 
 impl Record {
@@ -90,7 +96,8 @@ impl Record {
     }
 
     fn of_row(store: &Arc<Store>, name: &str, values: &[Value<'_>]) -> Option<Record> {
-        let [_, source, script, state, percent, error] = values else { return None };
+        // The record of an older release ends after the error.
+        let [_, source, script, state, percent, error, more @ ..] = values else { return None };
         let text = |value: &Value<'_>| value.as_str().map(str::to_owned);
         let state = text(state)?;
         Some(Record {
@@ -101,6 +108,9 @@ impl Record {
             state: State::NAMES.into_iter().find(|(_, name)| *name == state).map_or(State::Failed, |(state, _)| state),
             percent: percent.as_integer()?.try_into().ok()?,
             error: text(error),
+            foreign_keys: more.first().and_then(Value::as_integer) == Some(1),
+            started_ms: more.get(1).and_then(Value::as_integer).unwrap_or_else(|| store.now_ms()),
+            warnings: more.get(2).and_then(text).unwrap_or_default().lines().map(str::to_owned).collect(),
         })
     }
 

@@ -41,12 +41,12 @@ pub fn to_branch(store: &Arc<Store>, branch: BranchId) -> Result<Connection> {
     Ok(db)
 }
 
-/// Opens an empty database in memory.
+/// Opens an empty database in memory, which takes the current time from the extension's VFS.
 ///
 /// # Errors
 /// Fails if SQLite is out of memory.
 pub fn in_memory() -> Result<Connection> {
-    let db = Connection::open_in_memory()?;
+    let db = Connection::open_in_memory_with_flags_and_vfs(OpenFlags::default(), "maniac")?;
     db.pragma_update(None, "temp_store", "memory")?;
     disable_actions(&db)?;
     Ok(db)

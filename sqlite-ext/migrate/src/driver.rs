@@ -6,17 +6,18 @@ use maniac_base::{BranchId, Kind, Version};
 use maniac_connection::BranchWriter;
 use maniac_history::migration::{Record, State, find_branch};
 use maniac_history::schema_of;
-use maniac_sqlite_host::private_connection::{to_branch, to_snapshot};
+use maniac_sqlite_host::private_connection::{in_memory, to_branch, to_snapshot};
 use maniac_sqlite_host::{Atomic, Branch, Vfs};
 use maniac_store::{Snapshot, Task, TaskLock, VersionRef};
 use rusqlite::Connection;
 
 use crate::changes::ChangeFinder;
+use crate::clock::StoppedClock;
 use crate::error::{MigrateError, Result};
-use crate::plan::{Plan, execute};
+use crate::plan::Plan;
 use crate::record::save;
 use crate::replay::Replay;
-use crate::script::{Action, Statement};
+use crate::script::{self, Statement};
 use crate::undo::Undo;
 use crate::watchdog::{STEP, watch};
 
@@ -67,10 +68,17 @@ impl<'o> Migration<'o> {
     }
 
     /// Creates a migration, or opens the one that has this name and script and has not failed.
+    /// `foreign_keys` says whether they are enforced at the beginning of the script.
     ///
     /// # Errors
-    /// `Exists`, `BadScript`, `Refused`, or `Host` if a statement fails on empty tables.
-    pub fn create(branch: &Branch, name: &str, script: &str, observer: Observer<'o>) -> Result<Migration<'o>> {
+    /// `Exists`, `BadScript`, `Refused`, or `Host` if a statement does not compile.
+    pub fn create(
+        branch: &Branch,
+        name: &str,
+        script: &str,
+        foreign_keys: bool,
+        observer: Observer<'o>,
+    ) -> Result<Migration<'o>> {
         let (store, source) = (&branch.store, &branch.head()?);
         if let Some(file) = store.followed_file().path()?.filter(|_| source.branch() == BranchId::MAIN) {
             return Err(maniac_connection::ConnectionError::Followed { file }.into());
@@ -82,15 +90,30 @@ impl<'o> Migration<'o> {
             }
             return Ok(Migration { record, vfs: branch.vfs, observer, _lock });
         }
-        plan(script, source)?;
         let (name, script, state) = (name.to_owned(), script.to_owned(), State::Created);
-        let record =
-            Record { store: store.clone(), name, source: source.branch(), script, state, percent: 0, error: None };
+        let mut record = Record {
+            store: store.clone(),
+            name,
+            source: source.branch(),
+            script,
+            state,
+            percent: 0,
+            error: None,
+            foreign_keys,
+            started_ms: store.now_ms(),
+            warnings: Vec::new(),
+        };
+        record.warnings = plan(&record, source)?.admit(&to_snapshot(source)?)?;
         let migration = Migration { record, vfs: branch.vfs, observer, _lock };
         migration.remove()?;
         migration.fork(&Record::state_branch(&migration.record.name), None)?;
         save(&migration.record)?;
         Ok(migration)
+    }
+
+    /// Returns what the author of the script should know before the cutover, one line each.
+    pub fn warnings(&self) -> &[String] {
+        &self.record.warnings
     }
 
     /// Runs the script if necessary, and replays until the migration is ready for its cutover.
@@ -161,7 +184,7 @@ impl<'o> Migration<'o> {
 
     /// Runs a step, and stores the error that holds the migration or makes it fail.
     fn recording_errors<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        let name = self.record.name.clone();
+        let (name, _clock) = (self.record.name.clone(), StoppedClock::at(self.record.started_ms));
         if self.record.state == State::Failed {
             return Err(MigrateError::Failed { name, reason: self.record.error.clone().unwrap_or_default() });
         }
@@ -200,11 +223,8 @@ impl<'o> Migration<'o> {
         }
         let migrated = self.migrated()?;
         let replayed = self.record.replayed(&migrated)?;
-        let (plan, target, old) = (
-            plan(&self.record.script, &replayed)?,
-            to_branch(migrated.store(), migrated.branch())?,
-            to_snapshot(&replayed)?,
-        );
+        let (plan, target, old) =
+            (plan(&self.record, &replayed)?, to_branch(migrated.store(), migrated.branch())?, to_snapshot(&replayed)?);
         let mut session = Session { plan, target, old, finder: ChangeFinder::new(replayed)? };
         let (mut fewest, mut slow_rounds) = (usize::MAX, 0);
         while slow_rounds < MAX_SLOW_ROUNDS {
@@ -227,13 +247,13 @@ impl<'o> Migration<'o> {
         self.set_state(State::ApplyingDdl)?;
         let fork = self.fork(&Record::work_branch(&self.record.name), None)?;
         let source = fork.store().snapshot(self.record.source, fork.version())?;
-        let (plan, db) = (plan(&self.record.script, &source)?, to_branch(fork.store(), fork.branch())?);
+        let (plan, db) = (plan(&self.record, &source)?, to_branch(fork.store(), fork.branch())?);
         let atomic = Atomic::begin(&db, self.vfs, true)?;
         let (total, mut done, mut saved) =
-            (plan.statements.iter().filter(|statement| is_long(statement)).count().max(1), 0, Instant::now());
+            (plan.statements.iter().filter_map(Statement::scanned_table).count().max(1), 0, Instant::now());
         for statement in &plan.statements {
             let (expected, mut steps) =
-                (if is_long(statement) { estimate_steps(&db, statement) } else { f64::INFINITY }, 0.0);
+                (statement.scanned_table().map_or(f64::INFINITY, |table| estimate_steps(&db, statement, &table)), 0.0);
             let mut tick = || {
                 steps += f64::from(STEP);
                 self.record.percent =
@@ -247,13 +267,13 @@ impl<'o> Migration<'o> {
                 }
                 (self.observer.should_continue)()
             };
-            watch(&db, &mut tick, || execute(&db, statement))?;
-            done += usize::from(is_long(statement));
+            watch(&db, &mut tick, || statement.run(&db))?;
+            done += usize::from(statement.scanned_table().is_some());
         }
         Ok(atomic.commit_merge(&source)?)
     }
 
-    /// Brings the work branch to `head` of the source, and returns the number of changed rows.
+    /// Brings the work branch to `head` of the source, and returns the number of replayed rows.
     fn replay(&self, session: &mut Session, head: &Snapshot) -> Result<usize> {
         if !(self.observer.should_continue)() {
             return Err(MigrateError::Interrupted);
@@ -268,18 +288,19 @@ impl<'o> Migration<'o> {
         let atomic = Atomic::begin(&session.target, self.vfs, true)?;
         let replay = Replay { plan: &session.plan, old: &session.old, new: &new, target: &session.target };
         new.execute_batch("BEGIN")?;
-        watch(&session.target, &mut || (self.observer.should_continue)(), || replay.run(&changes))?;
+        let rows = watch(&session.target, &mut || (self.observer.should_continue)(), || replay.run(&changes))?;
         atomic.commit_merge(head)?;
         session.old = new;
-        Ok(changes.values().map(|keys| keys.old.len().max(keys.new.len())).sum())
+        Ok(rows)
     }
 
     /// Switches the source back to the old schema, unless that would lose writes.
     fn undo(&self) -> Result<()> {
+        let _clock = StoppedClock::at(self.record.started_ms);
         let (store, name, cutover) = (&self.record.store, &self.record.name, self.migrated()?);
         let tag = store.refs().resolve(self.record.source, VersionRef::Tag(Record::work_branch(name)))?;
         let before = self.fork(&Record::undo_branch(name), Some(tag))?;
-        let (plan, target) = (plan(&self.record.script, &before)?, to_branch(store, before.branch())?);
+        let (plan, target) = (plan(&self.record, &before)?, to_branch(store, before.branch())?);
         let (old, mut finder) = (to_snapshot(&cutover)?, ChangeFinder::new(cutover)?);
         let writer = self.lock_source()?;
         let changes =
@@ -320,21 +341,13 @@ impl<'o> Migration<'o> {
     }
 }
 
-fn plan(script: &str, source: &Snapshot) -> Result<Plan> {
-    Plan::new(script, &to_snapshot(source)?, &*schema_of(source)?)
-}
-
-/// Returns true if the statement's time depends on the number of rows.
-fn is_long(statement: &Statement) -> bool {
-    matches!(statement.action, Action::Copy(_) | Action::Update(_) | Action::Delete(_) | Action::Index(_))
+fn plan(record: &Record, source: &Snapshot) -> Result<Plan> {
+    let statements = script::parse(&record.script, record.foreign_keys)?;
+    Plan::new(statements, &to_snapshot(source)?, &*schema_of(source)?, in_memory()?)
 }
 
 /// Estimates the instructions of a statement, as if it ran half of its program for each row.
-fn estimate_steps(db: &Connection, statement: &Statement) -> f64 {
-    let table = match &statement.action {
-        Action::Index(table) => table,
-        _ => statement.tables()[0],
-    };
+fn estimate_steps(db: &Connection, statement: &Statement, table: &str) -> f64 {
     let estimate = || {
         let count = format!("SELECT count(*) FROM {}", maniac_sqlite_format::quote_identifier(table));
         let instructions = db.prepare(&format!("EXPLAIN {}", statement.sql))?.query_map([], |_| Ok(()))?.count();

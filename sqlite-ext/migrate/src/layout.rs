@@ -1,10 +1,11 @@
 //! The statements that move a table's rows between two connections.
 
 use maniac_base::Value;
+use maniac_changeset::push_value;
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{base_value, sql_value};
 use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Connection, Row, Statement, params_from_iter};
+use rusqlite::{Connection, OptionalExtension, Row, Statement, params_from_iter};
 
 use crate::error::{MigrateError, Result};
 use crate::script::ROWID_NAMES;
@@ -14,7 +15,6 @@ pub type Key = Vec<Value<'static>>;
 
 pub struct Column {
     pub name: String,
-    pub is_not_null: bool,
     is_in_key: bool,
 }
 
@@ -35,9 +35,9 @@ impl Layout {
     /// Reads the table that `name` refers to. `keeps_rowids` is false if its hidden rowids are
     /// arbitrary.
     pub fn read(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Layout> {
-        let mut query = db.prepare("SELECT name, \"notnull\", pk > 0, hidden FROM pragma_table_xinfo(?)")?;
+        let mut query = db.prepare("SELECT name, pk > 0, hidden FROM pragma_table_xinfo(?)")?;
         let all = query.query_map([name], |row| {
-            Ok((Column { name: row.get(0)?, is_not_null: row.get(1)?, is_in_key: row.get(2)? }, row.get::<_, u8>(3)?))
+            Ok((Column { name: row.get(0)?, is_in_key: row.get(1)? }, row.get::<_, u8>(2)?))
         })?;
         let all: Vec<(Column, u8)> = all.collect::<Result<_, _>>()?;
         let free =
@@ -101,9 +101,10 @@ impl Layout {
         db.prepare(&format!("INSERT OR ABORT INTO {}({}) VALUES ({marks})", self.quoted_name(), values.join(", ")))
     }
 
-    /// Prepares the deletion of one row that has exactly the bound values.
-    pub fn delete_by_values<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
-        let (table, condition) = (self.quoted_name(), is_exactly(&self.values()));
+    /// Prepares the deletion of one row that has exactly the bound values at these positions.
+    pub fn delete_by_values<'c>(&self, db: &'c Connection, positions: &[usize]) -> rusqlite::Result<Statement<'c>> {
+        let (table, values) = (self.quoted_name(), self.values());
+        let condition = is_exactly(&Vec::from_iter(positions.iter().map(|n| values[*n].clone())));
         db.prepare(&match &self.rowid {
             Some(rowid) => {
                 format!("DELETE FROM {table} WHERE {rowid} = (SELECT {rowid} FROM {table} WHERE {condition})")
@@ -117,6 +118,7 @@ impl Layout {
         keys.into_iter().try_for_each(|key| delete.execute(params_from_iter(key.iter().map(sql_value))).map(drop))
     }
 
+    /// Copies those of the rows that exist.
     pub fn copy_keys<'k>(
         &self,
         from: &Connection,
@@ -125,13 +127,11 @@ impl Layout {
     ) -> rusqlite::Result<()> {
         let (mut select, mut insert) = (self.select_by_key(from)?, self.insert(to)?);
         keys.into_iter().try_for_each(|key| {
-            select.query_row(params_from_iter(key.iter().map(sql_value)), |row| pass(row, &mut insert)).map(drop)
+            select
+                .query_row(params_from_iter(key.iter().map(sql_value)), |row| pass(row, &mut insert))
+                .optional()
+                .map(drop)
         })
-    }
-
-    pub fn copy_all(&self, from: &Connection, to: &Connection) -> rusqlite::Result<()> {
-        let mut insert = self.insert(to)?;
-        self.select_all(from)?.query_map([], |row| pass(row, &mut insert))?.try_for_each(|inserted| inserted.map(drop))
     }
 
     /// Describes a row of [`Layout::select_all`] by its key, or by all values if it has none.
@@ -167,6 +167,32 @@ pub fn pass(row: &Row<'_>, statement: &mut Statement<'_>) -> rusqlite::Result<us
     statement.execute(params_from_iter(values_of(row).map(ToSqlOutput::Borrowed)))
 }
 
-pub fn values_of<'r>(row: &'r Row<'_>) -> impl Iterator<Item = ValueRef<'r>> {
+fn values_of<'r>(row: &'r Row<'_>) -> impl Iterator<Item = ValueRef<'r>> {
     (0..row.as_ref().column_count()).map(|n| row.get_ref_unwrap(n))
+}
+
+pub fn owned_values(row: &Row<'_>) -> Key {
+    values_of(row).map(|value| base_value(value).into_owned()).collect()
+}
+
+pub fn encoded(key: &Key) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    key.iter().for_each(|value| push_value(&mut bytes, value));
+    bytes
+}
+
+/// Returns the encoded row with this key, if there is one.
+pub fn record(select: &mut Statement<'_>, key: &Key) -> rusqlite::Result<Option<Vec<u8>>> {
+    select.query_row(params_from_iter(key.iter().map(sql_value)), |row| Ok(encoded(&owned_values(row)))).optional()
+}
+
+/// Returns the AUTOINCREMENT counters, or `None` if the database has no table for them.
+pub fn counters(db: &Connection) -> rusqlite::Result<Option<Vec<(String, i64)>>> {
+    if !db.prepare("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'")?.exists([])? {
+        return Ok(None);
+    }
+    db.prepare("SELECT name, seq FROM main.sqlite_sequence")?
+        .query_map([], |row| row.try_into())?
+        .collect::<Result<_, _>>()
+        .map(Some)
 }

@@ -6,30 +6,37 @@
 //!   work         ●━━━━━━━━●━━━━━━━━●──●            ━: the script
 //! ```
 //!
-//! - `script` splits and classifies the statements, and `plan` proves that they work row by row.
-//! - `scratch` runs the script on a few rows in memory, and `replay` moves the result to the
-//!   branch.
-//! - `foreign_keys` checks the replayed rows against the foreign keys that the script adds.
+//! - `sections` and `script` find the statements. `analysis` derives a `plan` from them, whose
+//!   `link`s say which rows belong together.
+//! - `slice` follows the links from changed rows, `scratch` runs the script on those rows in
+//!   memory, and `replay` moves the result to the branch. `clock` gives all runs the same time.
+//! - `foreign_keys` checks the replayed rows against the keys that the script adds or enforces.
 //! - `undo` carries writes back across a cutover.
 //! - `record` stores the state, and `driver` advances it.
 //!
-//! See docs/design/089-online-migrations.md.
+//! See docs/design/089-online-migrations.md and 128-migrations-with-lookups.md.
 
 #![warn(missing_docs)]
 
+mod analysis;
 mod changes;
+mod clock;
 mod driver;
 mod error;
 mod foreign_keys;
 mod layout;
+mod link;
 mod plan;
 mod record;
 mod replay;
 mod scratch;
 mod script;
+mod sections;
+mod slice;
 mod undo;
 mod watchdog;
 
+pub use clock::script_time_ms;
 pub use driver::{Migration, Observer};
 pub use error::MigrateError;
 

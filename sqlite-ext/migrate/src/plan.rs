@@ -1,101 +1,139 @@
-//! Checks that a script treats each row on its own, and finds the tables that it reads and
-//! produces.
-//!
-//! For such a script, the result on a whole table is the union of the results on its rows. A
-//! changed row can then be migrated without the others.
+//! Holds what a replay needs to know about a script: its tables, and which rows belong together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_history::Schema;
-use maniac_sqlite_format::{TableKind, has_keyword, quote_identifier};
-use maniac_sqlite_host::{ForeignKey, HostError, private_connection};
-use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_ENABLE_FKEY, SQLITE_DBCONFIG_ENABLE_TRIGGER};
+use maniac_sqlite_format::{TableKind, quote_identifier};
+use maniac_sqlite_host::HostError;
 use rusqlite::{Connection, OptionalExtension};
 
+use crate::analysis::{Analysis, Bounded};
 use crate::error::{MigrateError, Result};
-use crate::foreign_keys::AddedKey;
+use crate::foreign_keys::CheckedKey;
 use crate::layout::Layout;
-use crate::script::{self, Action, Copy, NOT_DETERMINISTIC, RESOLVES_CONFLICTS, ROWID_NAMES, Statement};
+use crate::link::{Extent, Link, Selection};
+use crate::script::Statement;
 
-/// Tables that a script inserts constants into are migrated again in each round, up to this size.
+/// The most rows of a table that a script may need all at once.
 const MAX_SMALL_ROWS: u32 = 10_000;
-const VOLATILE_FUNCTIONS: &[&str] =
-    &["changes(", "current_", "last_insert_rowid(", "maniac_", "random", "sqlite_offset(", "total_changes("];
 
-/// A table that the script changes, reads or creates.
-pub struct PlannedTable {
+/// A table that the script changes or creates.
+pub struct Output {
     pub layout: Layout,
-    /// True if all its rows are migrated in each round, because the script inserts constants.
+    /// The inputs from which its rows come.
+    pub sources: BTreeSet<String>,
+    /// True if every run produces all its rows.
     pub is_whole: bool,
     /// True if the script copies rows into it.
     pub is_filled: bool,
-    pub new_foreign_keys: Vec<AddedKey>,
+    /// True if its AUTOINCREMENT counter depends on copied rows that a run may lack.
+    pub has_partial_counter: bool,
+    /// The positions in [`Layout::values`] that have the same value in every run.
+    pub repeatable: Vec<usize>,
 }
 
+/// All names of tables are in lower case.
 pub struct Plan {
     pub statements: Vec<Statement>,
-    /// The tables before the script, by lower-case name.
-    pub inputs: BTreeMap<String, PlannedTable>,
-    /// The tables after the script, by lower-case name.
-    pub outputs: BTreeMap<String, PlannedTable>,
+    /// The tables of the source that the script reads or changes.
+    pub inputs: BTreeMap<String, Layout>,
+    pub outputs: BTreeMap<String, Output>,
+    /// The tables that the script changes, creates or drops.
+    pub changed: BTreeSet<String>,
+    pub links: Vec<Link>,
+    /// The rows that take part in every run.
+    pub pinned: Vec<Selection>,
+    pub foreign_keys: Vec<CheckedKey>,
     /// An empty database in memory with the source's schema.
     pub scratch: Connection,
+    bounded: Vec<Bounded>,
+    warnings: Vec<String>,
 }
 
 impl Plan {
-    /// Plans a script for the database that `source` has open.
+    /// Plans a script for the database that `source` has open. `scratch` is a new database.
     ///
     /// # Errors
-    /// `Input` names the first statement that fails on empty tables, or does not work row by row.
-    pub fn new(script: &str, source: &Connection, schema: &Schema) -> Result<Plan> {
-        let statements = script::parse(script)?;
-        let involved: BTreeSet<&String> = statements.iter().flat_map(Statement::tables).collect();
-        let whole = whole_tables(&statements);
-        let scratch = empty_copy(source, schema, &involved)?;
-        let old_keys = ForeignKey::all(source, "main")?;
-        let read = |origins: &Origins| -> Result<BTreeMap<String, PlannedTable>> {
-            let (keys, mut tables) = (ForeignKey::all(&scratch, "main")?, BTreeMap::new());
-            for name in &involved {
-                if let Some((stored, _)) = definition(&scratch, name, "main")? {
-                    let layout = Layout::read(&scratch, &stored, !origins.renumbered.contains(*name))?;
-                    let (is_whole, is_filled) = (whole.contains_key(name), origins.filled.contains(*name));
-                    let new_foreign_keys = AddedKey::of(&layout, &old_keys, &keys, &scratch);
-                    tables.insert((*name).clone(), PlannedTable { layout, is_whole, is_filled, new_foreign_keys });
-                }
-            }
-            Ok(tables)
-        };
-        let mut origins = Origins::default();
-        let inputs = read(&origins)?;
+    /// `Input` names the first statement that does not compile, or cannot be replayed.
+    pub fn new(statements: Vec<Statement>, source: &Connection, schema: &Schema, scratch: Connection) -> Result<Plan> {
+        let mut unusable = copy_schema(source, schema, &scratch)?;
+        let mut analysis = Analysis::default();
         scratch.execute_batch("BEGIN")?;
         for statement in &statements {
-            check_tables(statement, schema)?;
-            origins.check(&scratch, statement)?;
-            execute(&scratch, statement)?;
-        }
-        drop_temporary_tables(&scratch)?;
-        let outputs = read(&origins)?;
-        roll_back(&scratch)?;
-        for (name, table) in inputs.iter().filter(|(_, table)| table.is_whole) {
-            let sql = format!("SELECT 1 FROM {} LIMIT 1 OFFSET {MAX_SMALL_ROWS}", table.layout.quoted_name());
-            if source.prepare(&sql)?.exists([])? {
-                let reason =
-                    format!("it inserts into a table of more than {MAX_SMALL_ROWS} rows. Run it after the cutover");
-                return Err(whole[name].refuse(reason));
+            if let Some(error) = statement.table().and_then(|table| unusable.remove(table)) {
+                return Err(error.into());
+            }
+            analysis.step(&scratch, statement)?;
+            for name in &analysis.sources {
+                if schema.table(name).is_none_or(|table| table.kind != TableKind::Ordinary) {
+                    return Err(statement.refuse(format!("{name} is an internal table. Use it after the cutover")));
+                }
+                unusable.remove(name).map_or(Ok(()), Err)?;
             }
         }
-        Ok(Plan { statements, inputs, outputs, scratch })
+        drop_temporary_tables(&scratch)?;
+        analysis.finish(&scratch)?;
+        let (outputs, foreign_keys) =
+            (outputs(&scratch, &analysis)?, CheckedKey::all(source, &scratch, &analysis.enforced)?);
+        roll_back(&scratch)?;
+        let Analysis { tables, sources, detached: mut changed, links, pinned, bounded, warnings, .. } = analysis;
+        let mut inputs = BTreeMap::new();
+        for name in sources {
+            changed.extend(tables.get(&name).is_none_or(|table| !table.is_untouched).then(|| name.clone()));
+            inputs.extend(read_layout(&scratch, &name, true)?.map(|layout| (name, layout)));
+        }
+        changed.extend(outputs.keys().cloned());
+        Ok(Plan { statements, inputs, outputs, changed, links, pinned, foreign_keys, scratch, bounded, warnings })
+    }
+
+    /// Decides whether the script may start on the rows of `source`, and returns its warnings.
+    ///
+    /// # Errors
+    /// `Refused` if a statement needs too many rows at once.
+    pub fn admit(&self, source: &Connection) -> Result<Vec<String>> {
+        let (mut warnings, mut warned) = (self.warnings.clone(), BTreeSet::new());
+        for Bounded { rows, statement, reason, is_routine } in &self.bounded {
+            let (layout, statement) = (&self.inputs[&rows.table], statement.clone());
+            let (clauses, table) = (rows.clauses(layout), &layout.name);
+            if source.prepare(&format!("SELECT 1 {clauses} LIMIT 1 OFFSET {MAX_SMALL_ROWS}"))?.exists([])? {
+                let reason = format!(
+                    "{reason}, so it needs more than {MAX_SMALL_ROWS} rows of {table} at once. Run it on its own, \
+                     before or after the migration"
+                );
+                return Err(MigrateError::Refused { statement, reason });
+            } else if !is_routine && rows.is_whole_table() && warned.insert(table) {
+                warnings.push(format!(
+                    "{statement} runs online only while {table} has at most {MAX_SMALL_ROWS} rows, because {reason}"
+                ));
+            }
+        }
+        Ok(warnings)
     }
 }
 
-/// Runs a statement to its end. Its error names the statement.
-pub fn execute(db: &Connection, statement: &Statement) -> Result<()> {
-    let run = || db.prepare(&statement.sql)?.query_map([], |_| Ok(()))?.collect::<rusqlite::Result<()>>();
-    run().map_err(|error| HostError::from(error).context(statement.describe()).into())
+fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String, Output>> {
+    let mut outputs = BTreeMap::new();
+    for (name, table) in analysis.tables.iter().filter(|(_, table)| !table.is_untouched) {
+        let sources = table.sources();
+        let is_whole = sources.iter().all(|source| analysis.pinned.contains(&Selection::of(source, Extent::All)));
+        let Some(layout) = read_layout(migrated, name, is_whole || !table.is_renumbered)? else { continue };
+        let (values, random) =
+            (layout.values(), Vec::from_iter(table.random_columns.iter().map(|name| quote_identifier(name))));
+        let repeatable = (0..values.len()).filter(|n| !random.contains(&values[*n].to_ascii_lowercase())).collect();
+        let (is_filled, has_partial_counter) = (table.is_filled, table.has_partial_counter);
+        outputs.insert(name.clone(), Output { layout, sources, is_whole, is_filled, has_partial_counter, repeatable });
+    }
+    Ok(outputs)
 }
 
-/// Drops the TEMP tables that a script has left, which would hide tables of the same names.
-pub fn drop_temporary_tables(db: &Connection) -> rusqlite::Result<()> {
+fn read_layout(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Option<Layout>> {
+    let query = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND lower(name) = ?";
+    let stored: Option<String> = db.query_row(query, [name], |row| row.get(0)).optional()?;
+    stored.map(|name| Layout::read(db, &name, keeps_rowids)).transpose()
+}
+
+/// Drops the TEMP tables that a script has left, which are no part of its result.
+fn drop_temporary_tables(db: &Connection) -> rusqlite::Result<()> {
     let query = "SELECT name FROM temp.sqlite_master WHERE type = 'table' AND name != 'sqlite_sequence'";
     let names: Vec<String> = db.prepare(query)?.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
     names.iter().try_for_each(|name| db.execute_batch(&format!("DROP TABLE temp.{}", quote_identifier(name))))
@@ -109,194 +147,23 @@ pub fn roll_back(scratch: &Connection) -> rusqlite::Result<()> {
     scratch.execute_batch("PRAGMA legacy_alter_table = OFF")
 }
 
-/// Returns the tables that exchange rows with the target of an INSERT with VALUES, with that
-/// INSERT.
-fn whole_tables(statements: &[Statement]) -> BTreeMap<&String, &Statement> {
-    let inserts = statements.iter().filter(|statement| matches!(statement.action, Action::Insert(_)));
-    let mut whole: BTreeMap<_, _> = inserts.map(|insert| (insert.tables()[0], insert)).collect();
-    loop {
-        let before = whole.len();
-        for tables in statements.iter().map(Statement::tables) {
-            if let Some(insert) = tables.iter().find_map(|table| whole.get(table).copied()) {
-                whole.extend(tables.into_iter().map(|table| (table, insert)));
-            }
-        }
-        if whole.len() == before {
-            return whole;
-        }
-    }
-}
-
-fn empty_copy(source: &Connection, schema: &Schema, involved: &BTreeSet<&String>) -> Result<Connection> {
-    let scratch = private_connection::in_memory()?;
-    scratch.pragma_update(
-        None,
-        "encoding",
-        source.pragma_query_value(None, "encoding", |row| row.get::<_, String>(0))?,
-    )?;
+/// Creates the source's objects in `scratch`. Returns an error for each table that needs a module,
+/// a function or a collation of the application.
+fn copy_schema(source: &Connection, schema: &Schema, scratch: &Connection) -> Result<BTreeMap<String, HostError>> {
+    let encoding: String = source.pragma_query_value(None, "encoding", |row| row.get(0))?;
+    scratch.pragma_update(None, "encoding", encoding)?;
     // This creates sqlite_sequence.
     scratch.execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE t")?;
-    for kind in ["table", "index", "view", "trigger"] {
-        for row in schema.rows.iter().filter(|row| row.kind == kind) {
-            let created = row.sql.as_deref().map_or(Ok(()), |sql| scratch.execute_batch(sql));
-            // Other objects may need a module or a collation of the application.
-            if involved.contains(&row.table_name.to_ascii_lowercase())
-                && !row.name.starts_with("sqlite_")
-                && row.root != 0
-            {
-                created
-                    .or_else(
-                        |error| if definition(&scratch, &row.name, "main")?.is_some() { Ok(()) } else { Err(error) },
-                    )
-                    .map_err(|error| {
-                        HostError::from(error).context(format!("{} cannot be migrated online", row.name))
-                    })?;
-            }
+    let (mut unusable, mut rows) = (BTreeMap::new(), Vec::from_iter(schema.rows.iter()));
+    // A virtual table comes first, because it creates its shadow tables.
+    rows.sort_by_key(|row| (row.kind != "table", row.kind == "trigger", row.kind == "table" && row.root != 0));
+    for row in rows.into_iter().filter(|row| !row.name.starts_with("sqlite_")) {
+        if let Some(Err(error)) = row.sql.as_deref().map(|sql| scratch.execute_batch(sql))
+            && !scratch.prepare("SELECT 1 FROM sqlite_master WHERE name = ?")?.exists([&row.name])?
+        {
+            let error = HostError::from(error).context(format!("{} cannot be migrated online", row.name));
+            unusable.entry(row.table_name.to_ascii_lowercase()).or_insert(error);
         }
     }
-    Ok(scratch)
-}
-
-/// Returns the name and the CREATE statement of an ordinary table.
-fn definition(db: &Connection, name: &str, schema: &str) -> rusqlite::Result<Option<(String, String)>> {
-    let sql = format!(
-        "SELECT name, sql FROM {schema}.sqlite_master WHERE type = 'table' AND rootpage AND name = ? COLLATE NOCASE"
-    );
-    db.query_row(&sql, [name], |row| row.try_into()).optional()
-}
-
-fn check_tables(statement: &Statement, schema: &Schema) -> Result<()> {
-    let is_special = |name: &&&String| {
-        name.starts_with("sqlite_") || schema.table(name).is_some_and(|table| table.kind != TableKind::Ordinary)
-    };
-    match statement.tables().iter().find(is_special) {
-        Some(name) => {
-            Err(statement.refuse(format!("{name} is a virtual or an internal table. Change it after the cutover")))
-        }
-        None => Ok(()),
-    }
-}
-
-/// Tracks where the rows of the tables come from, statement by statement.
-#[derive(Default)]
-struct Origins {
-    /// The tables that have received copied rows.
-    filled: BTreeSet<String>,
-    /// Those of them in which SQLite has chosen the hidden rowids, so that these depend on other
-    /// rows.
-    renumbered: BTreeSet<String>,
-}
-
-impl Origins {
-    fn check(&mut self, scratch: &Connection, statement: &Statement) -> Result<()> {
-        let sql_of = |name: &str| -> Result<String> {
-            let found = definition(scratch, name, "temp")?.or(definition(scratch, name, "main")?);
-            Ok(found.ok_or_else(|| statement.refuse(format!("{name} is not a table")))?.1)
-        };
-        let (read, written) = match &statement.action {
-            Action::Other | Action::Index(_) | Action::Define(_) => return Ok(()),
-            Action::Rename { from, to } => {
-                for set in [&mut self.filled, &mut self.renumbered] {
-                    set.extend(set.contains(from).then(|| to.clone()));
-                    set.remove(from);
-                }
-                return Ok(());
-            }
-            Action::Drop(table) => {
-                self.filled.remove(table);
-                self.renumbered.remove(table);
-                return check_program(scratch, statement);
-            }
-            Action::Insert(_) => return check_program(scratch, statement),
-            Action::Update(table) | Action::Delete(table) => (table, Some(table)),
-            Action::Copy(copy) => (&copy.source, (!copy.creates_target).then_some(&copy.target)),
-        };
-        check_program(scratch, statement)?;
-        let (sql, _) = (written.map(|table| sql_of(table)).transpose()?.unwrap_or_default(), sql_of(read)?);
-        if has_keyword(&sql, "conflict") && (has_keyword(&sql, "ignore") || has_keyword(&sql, "replace")) {
-            return Err(statement.refuse(RESOLVES_CONFLICTS));
-        } else if statement.names_rowid && self.renumbered.contains(read) {
-            return Err(statement.refuse("it reads rowids that an earlier statement has assigned"));
-        }
-        match &statement.action {
-            Action::Delete(table) if self.filled.contains(table) && has_keyword(&sql, "autoincrement") => {
-                Err(statement
-                    .refuse("the AUTOINCREMENT counter would depend on deleted rows. Delete them before the copy"))
-            }
-            Action::Copy(copy) => {
-                self.filled.insert(copy.target.clone());
-                if copy.creates_target || !copies_ids(scratch, statement, copy)? {
-                    self.renumbered.insert(copy.target.clone());
-                }
-                Ok(())
-            }
-            _ => Ok(()),
-        }
-    }
-}
-
-/// Returns true if a copy takes the target's rowids from its source. That is required for an
-/// INTEGER PRIMARY KEY.
-fn copies_ids(scratch: &Connection, statement: &Statement, copy: &Copy) -> Result<bool> {
-    let (source, target) = (Layout::read(scratch, &copy.source, true)?, Layout::read(scratch, &copy.target, true)?);
-    let names = |layout: &Layout| Vec::from_iter(layout.columns.iter().map(|column| column.name.to_ascii_lowercase()));
-    let (source_names, target_names) = (names(&source), names(&target));
-    let is_rowid =
-        |name: &String, (layout, names): (&Layout, &[String])| match names.iter().position(|known| known == name) {
-            None => ROWID_NAMES.contains(&name.as_str()),
-            column => column == layout.id,
-        };
-    let Some(position) =
-        copy.columns.as_ref().unwrap_or(&target_names).iter().position(|name| is_rowid(name, (&target, &target_names)))
-    else {
-        return if target.id.is_none() { Ok(false) } else { Err(refuse_ids(statement)) };
-    };
-    let expand = |name: &Option<String>| match name.as_deref() {
-        Some("*") => source_names.iter().cloned().map(Some).collect(),
-        _ => vec![name.clone()],
-    };
-    let is_not_null = |name: &String| {
-        source.columns.iter().any(|column| column.is_not_null && column.name.eq_ignore_ascii_case(name))
-    };
-    match copy.selected.iter().flat_map(expand).nth(position).flatten() {
-        Some(name) if is_rowid(&name, (&source, &source_names)) || is_not_null(&name) => Ok(true),
-        _ => Err(refuse_ids(statement)),
-    }
-}
-
-fn refuse_ids(statement: &Statement) -> MigrateError {
-    statement.refuse("new ids would depend on the order of all rows. Select the old id, the rowid or a NOT NULL column for the INTEGER PRIMARY KEY")
-}
-
-/// Examines the compiled statement for what its text does not show: triggers, foreign keys,
-/// defaults.
-fn check_program(scratch: &Connection, statement: &Statement) -> Result<()> {
-    scratch.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, true)?;
-    scratch.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, statement.has_foreign_keys)?;
-    let program = scratch.prepare(&format!("EXPLAIN {}", statement.sql)).and_then(|mut program| {
-        let operand = |row: &rusqlite::Row<'_>| row.get::<_, String>("p4").unwrap_or_default().to_ascii_lowercase();
-        program
-            .query_map([], |row| Ok((row.get::<_, String>("opcode")?, operand(row))))?
-            .collect::<rusqlite::Result<Vec<_>>>()
-    });
-    scratch.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
-    scratch.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
-    // Inserted constants are computed again at the cutover.
-    let must_repeat = !matches!(statement.action, Action::Insert(_));
-    for (opcode, operand) in program.map_err(|error| HostError::from(error).context(statement.describe()))? {
-        let is_volatile = VOLATILE_FUNCTIONS.iter().any(|prefix| operand.starts_with(prefix));
-        let reason = match opcode.as_str() {
-            "FkCounter" | "FkIfZero" => {
-                "foreign keys are enforced, which involves other tables. Begin the script with PRAGMA foreign_keys = OFF"
-            }
-            "Program" => "it fires a trigger. Drop the trigger before this statement, and create it again afterwards",
-            "AggStep" | "AggFinal" | "Count" => "it computes an aggregate of several rows",
-            "VOpen" | "VUpdate" => "it uses a virtual table",
-            "Function" if must_repeat && is_volatile => NOT_DETERMINISTIC,
-            "String8" if must_repeat && operand == "now" => NOT_DETERMINISTIC,
-            _ => continue,
-        };
-        return Err(statement.refuse(reason));
-    }
-    Ok(())
+    Ok(unusable)
 }

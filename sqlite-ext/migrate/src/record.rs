@@ -5,14 +5,17 @@ use maniac_sqlite_host::private_connection;
 
 use crate::error::Result;
 
-const CREATE: &str = "CREATE TABLE IF NOT EXISTS maniac_migration(id INTEGER PRIMARY KEY, source INTEGER, script TEXT, \
-                      state TEXT, percent INTEGER, error TEXT)";
+/// The table of an older release has fewer columns.
+const CREATE: &str = "DROP TABLE IF EXISTS maniac_migration; CREATE TABLE maniac_migration(id INTEGER PRIMARY KEY, \
+                      source INTEGER, script TEXT, state TEXT, percent INTEGER, error TEXT, foreign_keys INTEGER, \
+                      started_ms INTEGER, warnings TEXT)";
 
 pub fn save(record: &Record) -> Result<()> {
     let branch = record.store.refs().branch(&Record::state_branch(&record.name))?;
     let db = private_connection::to_branch(&record.store, branch.id)?;
     db.execute_batch(&format!("BEGIN IMMEDIATE; {CREATE}"))?;
-    let row = (record.source.0, &record.script, record.state.name(), record.percent, &record.error);
-    db.execute("REPLACE INTO maniac_migration VALUES (1, ?, ?, ?, ?, ?)", row)?;
+    let Record { source, script, state, percent, error, foreign_keys, started_ms, warnings, .. } = record;
+    let row = (source.0, script, state.name(), percent, error, foreign_keys, started_ms, warnings.join("\n"));
+    db.execute("INSERT INTO maniac_migration VALUES (1, ?, ?, ?, ?, ?, ?, ?, ?)", row)?;
     Ok(db.execute_batch("COMMIT")?)
 }

@@ -1,17 +1,22 @@
 //! Applies the source's changes to the migrated database.
 //!
-//! The script's result for the old rows is deleted, and its result for the new rows is inserted.
-//! Rows of tables that the script does not change are copied as they are.
+//! The changed rows are extended to a slice. The script's result for the old version of that slice
+//! is deleted, and its result for the new version is inserted. Rows of tables that the script does
+//! not change are copied as they are.
+
+use std::collections::HashMap;
 
 use maniac_base::Kind;
-use rusqlite::Connection;
+use maniac_sqlite_host::{base_value, sql_value};
+use rusqlite::{Connection, Row, params_from_iter};
 
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::{MigrateError, Result};
-use crate::foreign_keys::AddedKey;
-use crate::layout::{Key, Layout, pass};
-use crate::plan::Plan;
-use crate::scratch::{InputRow, MAX_ROWS, Migrated, copy_settings, counters};
+use crate::foreign_keys::References;
+use crate::layout::{Key, Layout, counters, encoded, pass};
+use crate::plan::{Output, Plan};
+use crate::scratch::{MAX_ROWS, Migrated, copy_settings};
+use crate::slice::{RowSet, affected, slice};
 
 /// The databases of one round. `target` has a transaction open.
 pub struct Replay<'r> {
@@ -22,38 +27,37 @@ pub struct Replay<'r> {
     pub target: &'r Connection,
 }
 
-/// An inserted row's use of a new foreign key.
-struct Reference<'r> {
-    foreign_key: &'r AddedKey,
-    parent_key: Key,
-    table: &'r Layout,
-    row: String,
+#[derive(Clone, Copy, PartialEq)]
+enum Pass {
+    DeleteOld,
+    InsertNew,
 }
 
-impl Replay<'_> {
+/// How often each row of each output is in a result, by its repeatable values.
+type Counts<'p> = HashMap<(&'p str, Vec<u8>), usize>;
+
+impl<'r> Replay<'r> {
+    /// Returns the number of rows that it has copied or migrated again.
+    ///
     /// # Errors
     /// `Rejected` names a row that the script or a new constraint rejects.
-    pub fn run(&self, changes: &Changes) -> Result<()> {
-        let others = changes.iter().filter(|(name, _)| !self.plan.inputs.contains_key(&name.to_ascii_lowercase()));
-        others.into_iter().try_for_each(|(name, keys)| copy_changes(name, keys, self.new, self.target))?;
-        // All deletions come first, because a new row may take the unique value of an old one.
-        self.input_rows(changes, |keys| &keys.old).chunks(MAX_ROWS).try_for_each(|rows| self.delete(rows))?;
-        let rows = self.input_rows(changes, |keys| &keys.new);
-        let (earlier, last) = rows.split_at(rows.len().saturating_sub(MAX_ROWS));
-        let mut references = Vec::new();
-        earlier.chunks(MAX_ROWS).try_for_each(|rows| self.insert(rows, false, &mut references).map(drop))?;
-        let migrated = self.insert(last, true, &mut references)?;
-        // A parent may have been inserted after its child.
-        for Reference { foreign_key, parent_key, table, row } in references {
-            if !foreign_key.has_parent(self.target, &parent_key)? {
-                let reason = format!("its new foreign key refers to no row of {}", foreign_key.parent);
-                return Err(MigrateError::Rejected { table: table.name.clone(), row, reason });
-            }
+    pub fn run(&self, changes: &Changes) -> Result<usize> {
+        let (snapshots, mut references) = ([self.old, self.new], References::new(&self.plan.foreign_keys));
+        let rows = affected(self.plan, snapshots, changes)?;
+        let mut count = rows.count();
+        for (name, keys) in changes.iter().filter(|(name, _)| !self.plan.changed.contains(&name.to_ascii_lowercase())) {
+            copy_changes(name, keys, self.new, self.target)?;
+            self.count_references(name, keys, &mut references)?;
+            count += keys.old.len().max(keys.new.len());
         }
-        copy_settings(&migrated, self.target)?;
+        let rows = slice(self.plan, &snapshots, rows)?;
+        // All deletions come first, because a new row may take the unique value of an old one.
+        self.apply(Pass::DeleteOld, rows.clone(), &mut references)?;
+        self.apply(Pass::InsertNew, rows, &mut references)?;
+        references.check(self.target)?;
         self.copy_statistics()?;
         // A copy raises the counter to the largest id of all rows.
-        for layout in self.plan.outputs.values().filter(|table| table.is_filled).map(|table| &table.layout) {
+        for layout in self.plan.outputs.values().filter(|table| table.has_partial_counter).map(|table| &table.layout) {
             if layout.id.is_some() && counters(self.target)?.is_some() {
                 let largest = format!("(SELECT max({}) FROM {})", layout.key()[0], layout.quoted_name());
                 let raise =
@@ -61,7 +65,7 @@ impl Replay<'_> {
                 self.target.execute(&raise, [&layout.name])?;
             }
         }
-        Ok(())
+        Ok(count)
     }
 
     /// Takes over the result of an ANALYZE on the source, for the tables and indexes that the
@@ -84,70 +88,119 @@ impl Replay<'_> {
         Ok(())
     }
 
-    fn input_rows<'c>(&'c self, changes: &'c Changes, side: fn(&ChangedKeys) -> &Vec<Key>) -> Vec<InputRow<'c>> {
-        let tables =
-            changes.iter().filter_map(|(name, keys)| Some((self.plan.inputs.get(&name.to_ascii_lowercase())?, keys)));
-        tables
-            .filter(|(table, _)| !table.is_whole)
-            .flat_map(|(table, keys)| side(keys).iter().map(move |key| (table, key)))
-            .collect()
-    }
-
-    fn delete(&self, rows: &[InputRow<'_>]) -> Result<()> {
-        let migrated = Migrated::new(self.plan, self.old, rows)?;
-        for layout in self.plan.outputs.values().filter(|table| !table.is_whole).map(|table| &table.layout) {
-            let (mut select, mut delete) = (layout.select_all(&migrated)?, layout.delete_by_values(self.target)?);
-            let mut rows = select.query([])?;
-            while let Some(row) = rows.next()? {
-                if pass(row, &mut delete)? != 1 {
-                    let message = format!(
-                        "the script gives another result than before for the row {} of {}",
-                        layout.describe(row),
-                        layout.name
-                    );
-                    return Err(MigrateError::Diverged(message));
+    fn count_references(&self, table: &str, keys: &ChangedKeys, references: &mut References<'_>) -> Result<()> {
+        if references.concern(&table.to_ascii_lowercase()) {
+            let layout = Layout::read(self.new, table, true)?;
+            for (db, keys, sign) in [(self.old, &keys.old, -1), (self.new, &keys.new, 1)] {
+                let mut select = layout.select_by_key(db)?;
+                for key in keys {
+                    if let Some(row) = select.query(params_from_iter(key.iter().map(sql_value)))?.next()? {
+                        references.count(&layout, row, sign);
+                    }
                 }
             }
         }
         Ok(())
     }
 
-    /// With `replaces_whole`, also replaces the tables that are migrated whole.
-    fn insert<'s>(
-        &'s self,
-        rows: &[InputRow<'_>],
-        replaces_whole: bool,
-        references: &mut Vec<Reference<'s>>,
-    ) -> Result<Migrated<'s>> {
-        let migrated = Migrated::new(self.plan, self.new, rows).map_err(|error| self.blame(rows, error))?;
-        for table in self.plan.outputs.values().filter(|table| !table.is_whole || replaces_whole) {
-            if table.is_whole {
-                self.target.execute_batch(&format!("DELETE FROM {}", table.layout.quoted_name()))?;
+    /// Deletes or inserts the result of a slice, in runs on smaller slices. These can overlap. The
+    /// overlap with earlier runs is a slice too, so its result can be computed and left out.
+    fn apply(&self, pass: Pass, mut pending: RowSet<'r>, references: &mut References<'_>) -> Result<()> {
+        let (source, mut is_first) = (if pass == Pass::DeleteOld { self.old } else { self.new }, true);
+        while is_first || pending.count() > 0 {
+            let is_only = is_first && pending.count() <= MAX_ROWS;
+            let rows = pending.rows().take(MAX_ROWS).collect();
+            let rows = if is_only { rows } else { slice(self.plan, &[source], rows)? };
+            let overlap = rows.rows().filter(|(table, key)| !pending.remove(table, key)).collect();
+            let mut done = if is_first { Counts::new() } else { self.count_result(source, &overlap)? };
+            let migrated = Migrated::new(self.plan, source, &rows).map_err(|error| self.blame(source, &rows, error))?;
+            for table in self.plan.outputs.values().filter(|table| is_first || !table.is_whole) {
+                if table.is_whole && pass == Pass::DeleteOld {
+                    self.clear(&table.layout, references)?;
+                } else {
+                    self.write(pass, table, &migrated, &mut done, references)?;
+                }
             }
-            let (mut select, mut insert) = (table.layout.select_all(&migrated)?, table.layout.insert(self.target)?);
-            let mut rows = select.query([])?;
-            while let Some(row) = rows.next()? {
-                pass(row, &mut insert)
-                    .map_err(|error| rejected(error.into(), &table.layout, &table.layout.describe(row)))?;
-                references.extend(table.new_foreign_keys.iter().filter_map(|foreign_key| {
-                    let (parent_key, table) = (foreign_key.reference(row)?, &table.layout);
-                    Some(Reference { foreign_key, parent_key, table, row: table.describe(row) })
-                }));
+            if pass == Pass::InsertNew {
+                copy_settings(&migrated, self.target)?;
+            }
+            is_first = false;
+        }
+        Ok(())
+    }
+
+    fn count_result(&self, source: &Connection, rows: &RowSet<'_>) -> Result<Counts<'r>> {
+        let (migrated, mut counts) = (Migrated::new(self.plan, source, rows)?, Counts::new());
+        for table in self.plan.outputs.values().filter(|table| !table.is_whole) {
+            for values in table.layout.select_all(&migrated)?.query_map([], |row| Ok(repeatable(table, row)))? {
+                *counts.entry((&table.layout.name, encoded(&values?))).or_default() += 1;
             }
         }
-        Ok(migrated)
+        Ok(counts)
+    }
+
+    fn clear(&self, table: &Layout, references: &mut References<'_>) -> rusqlite::Result<()> {
+        let mut select = table.select_all(self.target)?;
+        let mut rows = select.query([])?;
+        while let Some(row) = rows.next()? {
+            references.count(table, row, -1);
+        }
+        self.target.execute_batch(&format!("DELETE FROM {}", table.quoted_name()))
+    }
+
+    /// Deletes or inserts the rows of one table of `migrated`, except those that are `done`.
+    fn write(
+        &self,
+        kind: Pass,
+        table: &'r Output,
+        migrated: &Connection,
+        done: &mut Counts<'r>,
+        references: &mut References<'_>,
+    ) -> Result<()> {
+        let layout = &table.layout;
+        let (mut write, sign) = match kind {
+            Pass::DeleteOld => (layout.delete_by_values(self.target, &table.repeatable)?, -1),
+            Pass::InsertNew => (layout.insert(self.target)?, 1),
+        };
+        let mut select = layout.select_all(migrated)?;
+        let mut rows = select.query([])?;
+        while let Some(row) = rows.next()? {
+            if !done.is_empty()
+                && let Some(count @ 1..) = done.get_mut(&(layout.name.as_str(), encoded(&repeatable(table, row))))
+            {
+                *count -= 1;
+                continue;
+            }
+            if kind == Pass::InsertNew {
+                pass(row, &mut write).map_err(|error| rejected(error.into(), layout, &layout.describe(row)))?;
+            } else if write.execute(params_from_iter(repeatable(table, row).iter().map(sql_value)))? != 1 {
+                let (row, table) = (layout.describe(row), &layout.name);
+                let message = format!("the script gives another result than before for the row {row} of {table}");
+                return Err(MigrateError::Diverged(message));
+            }
+            references.count(layout, row, sign);
+        }
+        Ok(())
     }
 
     /// Names the row that makes the script fail: the end of the shortest prefix on which it does.
-    fn blame(&self, rows: &[InputRow<'_>], error: MigrateError) -> MigrateError {
-        let run = |count: usize| Migrated::new(self.plan, self.new, &rows[..count]).map(drop);
-        let count = Vec::from_iter(0..rows.len()).partition_point(|count| run(*count).is_ok());
-        let Some((table, key)) = count.checked_sub(1).map(|last| rows[last]) else { return error };
-        match table.layout.describe_key(self.new, key) {
-            Ok(row) => rejected(run(count).err().unwrap_or(error), &table.layout, &row),
+    fn blame(&self, source: &Connection, rows: &RowSet<'r>, error: MigrateError) -> MigrateError {
+        let run = |count: usize| {
+            let rows = slice(self.plan, &[source], rows.rows().take(count).collect())?;
+            Migrated::new(self.plan, source, &rows).map(drop)
+        };
+        let count = Vec::from_iter(0..rows.count()).partition_point(|count| run(*count).is_ok());
+        let Some((table, key)) = rows.rows().take(count).last() else { return error };
+        let layout = &self.plan.inputs[table];
+        match layout.describe_key(source, key) {
+            Ok(row) => rejected(run(count).err().unwrap_or(error), layout, &row),
             Err(_) => error,
         }
     }
+}
+
+fn repeatable(table: &Output, row: &Row<'_>) -> Key {
+    table.repeatable.iter().map(|n| base_value(row.get_ref_unwrap(*n)).into_owned()).collect()
 }
 
 /// Copies the changed rows of a table that has the same columns in both databases.
@@ -156,7 +209,7 @@ pub fn copy_changes(name: &str, keys: &ChangedKeys, from: &Connection, to: &Conn
     layout.delete_keys(to, &keys.old)?;
     let (mut select, mut insert) = (layout.select_by_key(from)?, layout.insert(to)?);
     for key in &keys.new {
-        let mut rows = select.query(rusqlite::params_from_iter(key.iter().map(maniac_sqlite_host::sql_value)))?;
+        let mut rows = select.query(params_from_iter(key.iter().map(sql_value)))?;
         let row = rows.next()?.ok_or(rusqlite::Error::QueryReturnedNoRows)?;
         pass(row, &mut insert).map_err(|error| rejected(error.into(), &layout, &layout.describe(row)))?;
     }

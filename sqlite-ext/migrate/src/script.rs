@@ -1,23 +1,22 @@
-//! Splits a migration script into statements, and recognizes the forms that work row by row.
+//! Splits a migration script into statements, and runs them.
 
 use std::ffi::CString;
 
-use maniac_sqlite_format::{Token, TokenKind, tokens};
-use rusqlite::ffi;
-use sqlite3_parser::ast::{
-    AlterTableBody, Cmd, CreateTableBody, Distinctness, Expr, Id, InsertBody, Name, OneSelect, PragmaBody, ResolveType,
-    ResultColumn, Select, SelectTable, Stmt,
-};
+use maniac_sqlite_format::{Token, tokens};
+use maniac_sqlite_host::HostError;
+use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_ENABLE_FKEY, SQLITE_DBCONFIG_ENABLE_TRIGGER};
+use rusqlite::{Connection, ffi};
+use sqlite3_parser::ast::{AlterTableBody, Cmd, CreateTableBody, PragmaBody, Stmt};
 use sqlite3_parser::lexer::sql::Parser;
 use sqlite3_parser::{Bump, FallibleIterator};
 
 use crate::error::{MigrateError, Result};
+use crate::sections::UpSection;
 
 /// Pragmas that only read, or that do not affect the result of one transaction.
 const IGNORED_PRAGMAS: &[&str] = &[
     "busy_timeout",
     "cache_size",
-    "defer_foreign_keys",
     "foreign_key_check",
     "integrity_check",
     "journal_mode",
@@ -26,9 +25,9 @@ const IGNORED_PRAGMAS: &[&str] = &[
     "synchronous",
     "temp_store",
 ];
-const APPLIED_PRAGMAS: &[&str] = &["application_id", "legacy_alter_table", "user_version"];
-const DATE_FUNCTIONS: &[&str] = &["date", "datetime", "julianday", "time", "unixepoch"];
+const APPLIED_PRAGMAS: &[&str] = &["application_id", "defer_foreign_keys", "legacy_alter_table", "user_version"];
 pub const ROWID_NAMES: &[&str] = &["_rowid_", "rowid", "oid"];
+const UNSUPPORTED: &str = "a script can only have CREATE, ALTER, DROP, INSERT, UPDATE, DELETE and ANALYZE";
 const MAX_QUOTED_CHARS: usize = 200;
 
 /// The effect of a statement on rows. All names are in lower case.
@@ -37,8 +36,17 @@ pub enum Action {
     Other,
     /// CREATE INDEX on this table.
     Index(String),
-    /// CREATE TABLE, or ALTER TABLE without a new name.
-    Define(String),
+    Create {
+        table: String,
+        is_copy: bool,
+    },
+    CreateVirtual,
+    /// ALTER TABLE without a new name.
+    Alter {
+        table: String,
+        /// A column that is renamed or dropped, and its new name.
+        column: Option<(String, Option<String>)>,
+    },
     Rename {
         from: String,
         to: String,
@@ -46,21 +54,7 @@ pub enum Action {
     Drop(String),
     Update(String),
     Delete(String),
-    /// INSERT with VALUES.
     Insert(String),
-    Copy(Copy),
-}
-
-/// INSERT with SELECT, or CREATE TABLE with SELECT.
-pub struct Copy {
-    pub source: String,
-    pub target: String,
-    pub creates_target: bool,
-    /// The target's columns, if they are listed.
-    pub columns: Option<Vec<String>>,
-    /// For each selected expression, the column that it consists of, possibly in a CAST. `*` is a
-    /// name.
-    pub selected: Vec<Option<String>>,
 }
 
 pub struct Statement {
@@ -68,9 +62,10 @@ pub struct Statement {
     /// Counted from 1, including the statements that are ignored.
     number: usize,
     pub action: Action,
-    /// True if the script has enabled foreign keys for this statement.
+    /// True if foreign keys are enforced for this statement.
     pub has_foreign_keys: bool,
-    pub names_rowid: bool,
+    /// True if they would be outside the transaction of the script's tool.
+    pub asks_for_foreign_keys: bool,
 }
 
 impl Statement {
@@ -89,57 +84,104 @@ impl Statement {
         )
     }
 
-    /// Returns the tables that the statement reads, writes or defines.
-    pub fn tables(&self) -> Vec<&String> {
-        use Action::{Copy, Define, Delete, Drop, Index, Insert, Other, Rename, Update};
+    /// Returns the table that the statement writes or defines.
+    pub fn table(&self) -> Option<&String> {
+        use Action::{Alter, Create, CreateVirtual, Delete, Drop, Index, Insert, Other, Rename, Update};
         match &self.action {
-            Other | Index(_) => Vec::new(),
-            Define(table) | Drop(table) | Update(table) | Delete(table) | Insert(table) => vec![table],
-            Rename { from, to } => vec![from, to],
-            Copy(copy) => vec![&copy.source, &copy.target],
+            Other | Index(_) | CreateVirtual => None,
+            Create { table, .. } | Alter { table, .. } | Rename { from: table, .. } => Some(table),
+            Drop(table) | Update(table) | Delete(table) | Insert(table) => Some(table),
         }
+    }
+
+    /// Guesses the table on whose number of rows the statement's time depends.
+    pub fn scanned_table(&self) -> Option<String> {
+        match &self.action {
+            Action::Index(table) | Action::Update(table) | Action::Delete(table) => Some(table.clone()),
+            Action::Insert(_) | Action::Create { is_copy: true, .. } => {
+                let (tokens, mut depth) = (tokens(&self.sql)?, 0);
+                let from = tokens.iter().position(|token| {
+                    depth += i32::from(token.is_sign("(")) - i32::from(token.is_sign(")"));
+                    depth == 0 && token.is("from")
+                });
+                tokens.get(from? + 1).map(Token::unquoted)
+            }
+            _ => None,
+        }
+    }
+
+    /// Runs the statement to its end.
+    pub fn run(&self, db: &Connection) -> Result<()> {
+        let run = || db.prepare(&self.sql)?.query_map([], |_| Ok(()))?.collect();
+        with_actions(db, self.has_foreign_keys, run).map_err(|error| self.failure(error))
+    }
+
+    /// Names the statement in an error of SQLite.
+    pub fn failure(&self, error: rusqlite::Error) -> MigrateError {
+        HostError::from(error).context(self.describe()).into()
     }
 }
 
-/// Returns the statements to run. The script becomes one transaction, so its own BEGIN and COMMIT
-/// are left out.
-pub fn parse(script: &str) -> Result<Vec<Statement>> {
-    let all = tokens(script).ok_or(MigrateError::BadScript("has a quote that is not closed"))?;
-    let (mut statements, mut is_in_transaction, mut has_foreign_keys) = (Vec::new(), false, false);
-    for (index, tokens) in split(script, &all).into_iter().enumerate() {
-        let (first, last) = (tokens[0], tokens[tokens.len() - 1]);
-        let names_rowid =
-            tokens.iter().any(|token| token.kind != TokenKind::String && ROWID_NAMES.contains(&&*name_of(token.text)));
-        let (sql, number, arena) = (&script[first.start..last.end()], index + 1, Bump::new());
-        let statement = Statement { sql: sql.to_owned(), number, action: Action::Other, has_foreign_keys, names_rowid };
-        let parsed = match Parser::new(&arena, sql.as_bytes()).next() {
-            Ok(Some(Cmd::Stmt(parsed))) => parsed,
-            Ok(_) => return Err(statement.refuse(UNSUPPORTED)),
-            Err(error) => return Err(statement.refuse(format!("its syntax is not understood: {error}"))),
+/// Enables triggers, and possibly foreign keys, during `work`. Unlike the pragma, this has an
+/// effect inside a transaction.
+pub fn with_actions<T>(
+    db: &Connection,
+    has_foreign_keys: bool,
+    work: impl FnOnce() -> rusqlite::Result<T>,
+) -> rusqlite::Result<T> {
+    db.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, true)?;
+    db.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, has_foreign_keys)?;
+    let outcome = work();
+    db.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
+    db.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
+    outcome
+}
+
+/// Returns the statements to run on a connection whose setting is `foreign_keys`. The script
+/// becomes one transaction, so its own BEGIN and COMMIT are left out.
+pub fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
+    let up = UpSection::of(file)?;
+    let all = tokens(&up.sql).ok_or(MigrateError::BadScript("has a quote that is not closed"))?;
+    let (mut statements, mut is_in_transaction, mut asks_for_foreign_keys) = (Vec::new(), false, foreign_keys);
+    for (index, tokens) in split(&up.sql, &all).into_iter().enumerate() {
+        let (sql, arena) = (&up.sql[tokens[0].start..tokens[tokens.len() - 1].end()], Bump::new());
+        let statement = Statement {
+            sql: sql.to_owned(),
+            number: index + 1,
+            action: Action::Other,
+            has_foreign_keys: asks_for_foreign_keys && (foreign_keys || !up.is_in_transaction),
+            asks_for_foreign_keys,
         };
+        let parsed = parse_statement(&arena, sql).map_err(|reason| statement.refuse(reason))?;
         match &parsed {
             Stmt::Begin(..) => is_in_transaction = true,
             Stmt::Commit(_) => is_in_transaction = false,
             Stmt::Savepoint(_) | Stmt::Release(_) => {}
+            // A placeholder such as SELECT 1 has no effect.
+            Stmt::Select(_) if !tokens.iter().any(|token| token.is_sign("(") || token.is("from")) => {}
             Stmt::Pragma(pragma, body) => match (name_of(pragma.name.0).as_str(), body) {
                 // SQLite ignores this pragma in a transaction.
                 ("foreign_keys", Some(PragmaBody::Equals(value) | PragmaBody::Call(value))) if !is_in_transaction => {
-                    has_foreign_keys = !["0", "off", "no", "false"].contains(&&*name_of(&value.to_string()));
+                    asks_for_foreign_keys = !["0", "off", "no", "false"].contains(&&*name_of(&value.to_string()));
                 }
                 (name, _) if name == "foreign_keys" || IGNORED_PRAGMAS.contains(&name) => {}
                 (name, _) if APPLIED_PRAGMAS.contains(&name) => statements.push(statement),
                 _ => return Err(statement.refuse("the effect of this pragma cannot be replayed")),
             },
             _ => {
-                let action = classify(&parsed, tokens).map_err(|reason| statement.refuse(reason))?;
+                let action = classify(&parsed).ok_or_else(|| statement.refuse(UNSUPPORTED))?;
                 statements.push(Statement { action, ..statement });
             }
         }
     }
-    if statements.is_empty() {
-        Err(MigrateError::BadScript("has no statement that changes the database"))
-    } else {
-        Ok(statements)
+    Ok(statements)
+}
+
+pub fn parse_statement<'a>(arena: &'a Bump, sql: &'a str) -> Result<Stmt<'a>, String> {
+    match Parser::new(arena, sql.as_bytes()).next() {
+        Ok(Some(Cmd::Stmt(parsed))) => Ok(parsed),
+        Ok(_) => Err(UNSUPPORTED.to_owned()),
+        Err(error) => Err(format!("its syntax is not understood: {error}")),
     }
 }
 
@@ -164,111 +206,36 @@ fn is_complete(sql: &str) -> bool {
     CString::new(sql).is_ok_and(|sql| unsafe { ffi::sqlite3_complete(sql.as_ptr()) } != 0)
 }
 
-type Reason = &'static str;
-const UNSUPPORTED: Reason = "a script can only have CREATE, ALTER, DROP, INSERT, UPDATE, DELETE and ANALYZE";
-const VIRTUAL_TABLE: Reason = "the content of a virtual table cannot be replayed. Create it after the cutover";
-const COMBINES_ROWS: Reason = "it combines or limits rows, so the result for a row depends on other rows";
-const SUBQUERY: Reason = "it reads other rows than the one that it writes, through a subquery or a join. \
-                          Run it after the cutover, in batches";
-pub const RESOLVES_CONFLICTS: Reason =
-    "with IGNORE, REPLACE or ON CONFLICT, the result for a row depends on other rows";
-pub const NOT_DETERMINISTIC: Reason = "it uses the current time or a random value, which would differ at the cutover. \
-                                       Use a constant, or fill the column after the cutover";
-
-fn classify(statement: &Stmt<'_>, tokens: &[Token<'_>]) -> Result<Action, Reason> {
-    use ResolveType::{Ignore, Replace};
+fn classify(statement: &Stmt<'_>) -> Option<Action> {
     use Stmt::*;
-    let is_values = |body: &InsertBody<'_>| match body {
-        InsertBody::Select(query, _) => query.with.is_none() && matches!(query.body.select, OneSelect::Values(_)),
-        InsertBody::DefaultValues => true,
-    };
-    match statement {
-        CreateIndex { tbl_name, .. } => Ok(Action::Index(name_of(tbl_name.0))),
-        CreateView { .. } | CreateTrigger { .. } | Analyze(_) | Reindex { .. } => Ok(Action::Other),
-        DropIndex { .. } | DropView { .. } | DropTrigger { .. } => Ok(Action::Other),
-        DropTable { tbl_name, .. } => Ok(Action::Drop(name_of(tbl_name.name.0))),
-        CreateTable { tbl_name, body: CreateTableBody::AsSelect(query), .. } => {
-            copy(name_of(tbl_name.name.0), None, true, query, tokens)
+    Some(match statement {
+        CreateIndex { tbl_name, .. } => Action::Index(name_of(tbl_name.0)),
+        CreateView { .. } | CreateTrigger { .. } | Analyze(_) | Reindex { .. } => Action::Other,
+        DropIndex { .. } | DropView { .. } | DropTrigger { .. } => Action::Other,
+        DropTable { tbl_name, .. } => Action::Drop(name_of(tbl_name.name.0)),
+        CreateTable { tbl_name, body, .. } => {
+            Action::Create { table: name_of(tbl_name.name.0), is_copy: matches!(body, CreateTableBody::AsSelect(_)) }
         }
+        CreateVirtualTable { .. } => Action::CreateVirtual,
         AlterTable(from, AlterTableBody::RenameTo(to)) => {
-            Ok(Action::Rename { from: name_of(from.name.0), to: name_of(to.0) })
+            Action::Rename { from: name_of(from.name.0), to: name_of(to.0) }
         }
-        CreateTable { tbl_name, .. } | AlterTable(tbl_name, _) => Ok(Action::Define(name_of(tbl_name.name.0))),
-        CreateVirtualTable { .. } => Err(VIRTUAL_TABLE),
-        Insert { with: Some(_), .. } | Update { with: Some(_), .. } | Delete { with: Some(_), .. } => Err(SUBQUERY),
-        Insert { tbl_name, body, .. } if is_values(body) => {
-            check_no_subquery(tokens, 0).map(|()| Action::Insert(name_of(tbl_name.name.0)))
+        AlterTable(table, body) => {
+            let column = match body {
+                AlterTableBody::RenameColumn { old, new } => Some((name_of(old.0), Some(name_of(new.0)))),
+                AlterTableBody::DropColumn(old) => Some((name_of(old.0), None)),
+                _ => None,
+            };
+            Action::Alter { table: name_of(table.name.0), column }
         }
-        Insert { or_conflict: Some(Ignore | Replace), .. }
-        | Insert { body: InsertBody::Select(_, Some(_)), .. }
-        | Update { or_conflict: Some(Ignore | Replace), .. } => Err(RESOLVES_CONFLICTS),
-        Insert { tbl_name, columns, body: InsertBody::Select(query, None), .. } => {
-            let columns = columns.as_ref().map(|names| names.iter().map(|name| name_of(name.0)).collect());
-            copy(name_of(tbl_name.name.0), columns, false, query, tokens)
-        }
-        Update { from: Some(_), .. } => Err(SUBQUERY),
-        Update { limit: Some(_), .. } | Delete { limit: Some(_), .. } => Err(COMBINES_ROWS),
-        Update { tbl_name, .. } => check_one_row(tokens, 0).map(|()| Action::Update(name_of(tbl_name.name.0))),
-        Delete { tbl_name, .. } => check_one_row(tokens, 0).map(|()| Action::Delete(name_of(tbl_name.name.0))),
-        _ => Err(UNSUPPORTED),
-    }
-}
-
-fn copy(
-    target: String,
-    columns: Option<Vec<String>>,
-    creates_target: bool,
-    query: &Select<'_>,
-    tokens: &[Token<'_>],
-) -> Result<Action, Reason> {
-    let (None, OneSelect::Select { distinctness, columns: results, from, group_by, having, .. }) =
-        (&query.with, &query.body.select)
-    else {
-        return Err(SUBQUERY);
-    };
-    let source = match from.as_ref().map(|from| (from.select, &from.joins)) {
-        None => return check_no_subquery(tokens, 1).map(|()| Action::Insert(target)),
-        Some((Some(SelectTable::Table(table, ..)), None)) if name_of(table.name.0) != target => name_of(table.name.0),
-        Some(_) => return Err(SUBQUERY),
-    };
-    check_one_row(tokens, 1)?;
-    let has_groups = *distinctness == Some(Distinctness::Distinct) || group_by.is_some() || having.is_some();
-    if has_groups || query.body.compounds.is_some() || query.limit.is_some() {
-        return Err(COMBINES_ROWS);
-    }
-    let selected = results.iter().map(|result| match result {
-        ResultColumn::Expr(expression, _) => plain_column(expression),
-        ResultColumn::Star | ResultColumn::TableStar(_) => Some("*".to_owned()),
-    });
-    Ok(Action::Copy(Copy { source, target, creates_target, columns, selected: selected.collect() }))
-}
-
-fn plain_column(expression: &Expr<'_>) -> Option<String> {
-    match expression {
-        Expr::Cast { expr, .. } => plain_column(expr),
-        Expr::Id(Id(name)) | Expr::Qualified(_, Name(name)) => Some(name_of(name)),
-        _ => None,
-    }
-}
-
-/// Checks that expressions depend on nothing but the current row. The parser has no visitor, and
-/// tokens show these forms at any depth.
-fn check_one_row(tokens: &[Token<'_>], own_selects: usize) -> Result<(), Reason> {
-    let is_now = |call: &[Token<'_>]| call[0].is_any(DATE_FUNCTIONS) && call[1].is_sign("(") && call[2].is_sign(")");
-    check_no_subquery(tokens, own_selects)?;
-    if tokens.windows(2).any(|pair| pair[0].is_sign(")") && pair[1].is("over")) {
-        return Err(COMBINES_ROWS);
-    }
-    if tokens.windows(3).any(is_now) { Err(NOT_DETERMINISTIC) } else { Ok(()) }
-}
-
-fn check_no_subquery(tokens: &[Token<'_>], own_selects: usize) -> Result<(), Reason> {
-    let is_in_table = |pair: &[Token<'_>]| pair[0].is("in") && !pair[1].is_sign("(");
-    let selects = tokens.iter().filter(|token| token.is("select")).count();
-    if selects > own_selects || tokens.windows(2).any(is_in_table) { Err(SUBQUERY) } else { Ok(()) }
+        Insert { tbl_name, .. } => Action::Insert(name_of(tbl_name.name.0)),
+        Update { tbl_name, .. } => Action::Update(name_of(tbl_name.name.0)),
+        Delete { tbl_name, .. } => Action::Delete(name_of(tbl_name.name.0)),
+        _ => return None,
+    })
 }
 
 /// Returns a name in lower case, without its quotes.
-fn name_of(text: &str) -> String {
+pub fn name_of(text: &str) -> String {
     tokens(text).iter().flatten().map(|token| token.unquoted().to_ascii_lowercase()).collect()
 }

@@ -4,22 +4,20 @@ use maniac_history::{Encoding, Schema, SchemaRow};
 use maniac_system_sqlite::database;
 
 use crate::plan::Plan;
-use crate::script::{Action, Copy, Statement, parse};
+use crate::script::{Action, Statement, parse};
 
 fn summary(statement: &Statement) -> String {
     let action = match &statement.action {
         Action::Other => "other".to_owned(),
         Action::Index(table) => format!("index {table}"),
-        Action::Define(table) => format!("define {table}"),
+        Action::CreateVirtual => "virtual".to_owned(),
+        Action::Create { table, is_copy: true } => format!("copy {table}"),
+        Action::Create { table, .. } | Action::Alter { table, .. } => format!("define {table}"),
         Action::Rename { from, to } => format!("rename {from} {to}"),
         Action::Drop(table) => format!("drop {table}"),
         Action::Update(table) => format!("update {table}"),
         Action::Delete(table) => format!("delete {table}"),
         Action::Insert(table) => format!("insert {table}"),
-        Action::Copy(Copy { source, target, columns, selected, .. }) => {
-            let selected = Vec::from_iter(selected.iter().map(|name| name.as_deref().unwrap_or("?"))).join(" ");
-            format!("copy {source}({selected}) {target}({})", columns.as_deref().unwrap_or_default().join(" "))
-        }
     };
     if statement.has_foreign_keys { action + " with keys" } else { action }
 }
@@ -35,22 +33,29 @@ fn statements_are_classified() {
         ("UPDATE OR ABORT t SET a = b IS DISTINCT FROM 1; DELETE FROM t WHERE a IN (1)", "update t; delete t"),
         ("REPLACE INTO t VALUES (date()); INSERT INTO u DEFAULT VALUES", "insert t; insert u"),
         ("INSERT INTO t SELECT 1", "insert t"),
-        (r#"INSERT INTO u(A, b, c) SELECT "Id", CAST(x.a AS INT) AS b, 'c' FROM t x"#, "copy t(id a ?) u(a b c)"),
-        ("CREATE TABLE u AS SELECT t.*, key, a + 1 FROM t WHERE a ORDER BY a", "copy t(* key ?) u()"),
+        ("CREATE TABLE u AS SELECT * FROM t; CREATE VIRTUAL TABLE v USING fts5(a)", "copy u; virtual"),
+        ("\u{feff}BEGIN; SELECT 1; COMMIT", ""),
+        ("-- +goose Up\r\nDROP TABLE a\n-- +goose StatementEnd\nDROP TABLE b\n-- +goose Down\n'", "drop a; drop b"),
+        ("-- +migrate Down\nDROP TABLE b;\n-- +migrate Up\nPRAGMA foreign_keys = 1; DROP TABLE a", "drop a"),
+        ("--migrate:up\nDROP TABLE a\n--migrate:down\nDROP TABLE b\n--migrate:up\nDROP TABLE c", "drop a; drop c"),
+        ("-- migrate:up transaction:false\nPRAGMA foreign_keys = 1; DROP TABLE a", "drop a with keys"),
+        ("PRAGMA foreign_keys = 1--> statement-breakpoint\nDROP TABLE a", "drop a"),
         ("PRAGMA foreign_keys = ON; BEGIN; PRAGMA foreign_keys = 0; DROP TABLE t; END", "drop t with keys"),
         ("PRAGMA foreign_keys(1); PRAGMA foreign_keys = 'OFF'; DROP TABLE t", "drop t"),
         ("PRAGMA foreign_keys = no; DROP TABLE t; PRAGMA foreign_keys = FALSE; DROP TABLE u", "drop t; drop u"),
         ("SAVEPOINT s; PRAGMA journal_mode = DELETE; PRAGMA main.user_version = -2; RELEASE s", "other"),
     ] {
-        assert_eq!(Vec::from_iter(parse(script).expect(script).iter().map(summary)).join("; "), expected);
+        assert_eq!(Vec::from_iter(parse(script, false).expect(script).iter().map(summary)).join("; "), expected);
     }
 }
 
 #[test]
-fn a_script_that_does_not_work_row_by_row_is_refused() {
+fn a_script_that_needs_a_whole_large_table_is_refused() {
     let db = database(
         "CREATE TABLE t(id INTEGER PRIMARY KEY, a); CREATE TABLE u(a); CREATE TABLE c(t REFERENCES t);
-         CREATE TRIGGER g AFTER UPDATE ON c BEGIN SELECT 1; END",
+         CREATE TRIGGER g AFTER UPDATE ON c BEGIN SELECT 1; END;
+         WITH s(i) AS (SELECT 0 UNION SELECT i + 1 FROM s WHERE i < 10000) INSERT INTO c SELECT i FROM s;
+         INSERT INTO t SELECT t, t FROM c; INSERT INTO u SELECT t FROM c",
     );
     let mut objects = db.prepare("SELECT rowid, * FROM sqlite_master").unwrap();
     let objects = objects.query_map([], |row| {
@@ -59,43 +64,44 @@ fn a_script_that_does_not_work_row_by_row_is_refused() {
     });
     let schema = Schema::from_rows(Vec::from_iter(objects.unwrap().map(Result::unwrap)), Encoding::Utf8).unwrap();
     for (script, reason) in [
-        ("UPDATE t SET a = 1 + (SELECT 1)", "subquery"),
-        ("UPDATE t SET a = u.a FROM u", "subquery"),
-        ("DELETE FROM t WHERE a IN u", "subquery"),
-        ("WITH x AS (VALUES (1)) DELETE FROM t", "subquery"),
-        ("INSERT INTO u VALUES ((SELECT a FROM t))", "subquery"),
-        ("INSERT INTO u VALUES (1) UNION SELECT a FROM t", "subquery"),
-        ("INSERT INTO u SELECT 1 UNION SELECT a FROM t", "subquery"),
-        ("INSERT INTO u WITH t AS (VALUES (1)) SELECT * FROM t", "subquery"),
-        ("INSERT INTO u SELECT a FROM U", "subquery"),
-        ("INSERT INTO u SELECT a FROM t, c", "subquery"),
-        ("INSERT INTO u SELECT a FROM (t JOIN c)", "subquery"),
-        ("INSERT INTO u SELECT value FROM json_each('[]')", "subquery"),
-        ("INSERT INTO u SELECT DISTINCT a FROM t", "combines"),
-        ("INSERT INTO u SELECT a FROM t GROUP BY a", "combines"),
+        ("UPDATE t SET a = u.a FROM u", "without an equality"),
+        ("UPDATE u SET a = -a; DELETE FROM t WHERE a IN (SELECT a FROM u)", "without an equality"),
+        ("DELETE FROM t WHERE a IN u", "cannot be traced"),
+        ("INSERT INTO u VALUES ((SELECT a FROM t))", "no table"),
+        ("INSERT INTO u VALUES (1) UNION SELECT a FROM t", "combines"),
+        ("INSERT INTO u SELECT 1 UNION SELECT a FROM t", "combines"),
+        ("INSERT INTO u WITH t AS (VALUES (1)) SELECT * FROM t", "cannot be traced"),
+        ("INSERT INTO u SELECT a FROM t, c", "without an equality"),
+        ("INSERT INTO u SELECT a FROM (t JOIN c)", "cannot be traced"),
+        ("INSERT INTO u SELECT value FROM json_each('[]')", "cannot be traced"),
+        ("INSERT INTO u SELECT DISTINCT -a FROM t", "combines"),
         ("INSERT INTO u SELECT a FROM t LIMIT 1", "combines"),
         ("INSERT INTO u SELECT a FROM t EXCEPT VALUES (1)", "combines"),
         ("INSERT INTO u SELECT lag(a) OVER () FROM t", "combines"),
         ("DELETE FROM t LIMIT 1", "combines"),
-        ("INSERT INTO u SELECT count(DISTINCT a) FROM t", "aggregate"),
+        ("INSERT INTO u SELECT count(DISTINCT a) FROM t", "combines"),
         ("REPLACE INTO u SELECT a FROM t", "IGNORE"),
         ("INSERT INTO u SELECT a FROM t WHERE 1 ON CONFLICT DO NOTHING", "IGNORE"),
         ("UPDATE OR IGNORE t SET a = 1", "IGNORE"),
-        ("UPDATE t SET a = date()", "current time"),
-        ("UPDATE t SET a = random()", "random"),
+        ("UPDATE t SET a = changes()", "can only follow"),
+        ("UPDATE t SET a = (SELECT random())", "random"),
+        ("INSERT INTO u SELECT random() FROM t", "no other unique key"),
         ("INSERT INTO t(a) SELECT a FROM u", "new ids"),
         ("UPDATE c SET t = 1", "fires a trigger"),
-        ("PRAGMA foreign_keys = ON; DROP TABLE t", "foreign keys are enforced"),
-        ("CREATE VIRTUAL TABLE v USING fts5(a)", "virtual table"),
+        ("CREATE TEMP TABLE t(a)", "hides another table"),
+        ("CREATE VIRTUAL TABLE v USING fts5(a); INSERT INTO v SELECT a FROM t", "virtual table"),
         ("PRAGMA page_size = 512", "this pragma"),
         ("BEGIN; ROLLBACK", "statement 2 (ROLLBACK) cannot run online: a script can only have"),
         ("EXPLAIN DELETE FROM t", "can only have"),
         ("ALTER TABLE t MODIFY a", "syntax error"),
         ("DROP TABLE gone", "no such table"),
         ("UPDATE t SET a = 'open", "not closed"),
-        ("BEGIN; COMMIT", "no statement"),
+        ("-- +goose Down\nDROP TABLE t", "no up section"),
+        ("DROP TABLE t;\n-- +goose Up", "before its first section"),
+        ("-- +goose ENVSUB ON", "environment"),
     ] {
-        let error = Plan::new(script, &db, &schema).err().expect(script);
+        let plan = parse(script, false).and_then(|statements| Plan::new(statements, &db, &schema, database("")));
+        let error = plan.and_then(|plan| plan.admit(&db)).expect_err(script);
         assert!(error.to_string().contains(reason), "{script}: {error}");
         assert_eq!(error.kind(), maniac_base::Kind::Input);
     }

@@ -5,17 +5,17 @@
 
 use std::collections::{HashMap, HashSet};
 
-use maniac_changeset::push_value;
 use maniac_merge::{Conflict, Kind};
-use maniac_sqlite_host::{base_value, is_constraint, sql_value};
-use rusqlite::{Connection, OptionalExtension, Statement, params_from_iter};
+use maniac_sqlite_host::{is_constraint, sql_value};
+use rusqlite::{Connection, params_from_iter};
 
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::Result;
-use crate::layout::{Key, Layout, pass, values_of};
-use crate::plan::{Plan, PlannedTable};
+use crate::layout::{Key, Layout, counters, encoded, pass, record};
+use crate::plan::Plan;
 use crate::replay::copy_changes;
-use crate::scratch::{HEADER_FIELDS, InputRow, MAX_ROWS, Migrated, counters, header_field};
+use crate::scratch::{HEADER_FIELDS, MAX_ROWS, Migrated, header_field};
+use crate::slice::slice;
 
 /// The databases of a rollback. `target` has a transaction open.
 pub struct Undo<'u> {
@@ -30,62 +30,77 @@ pub struct Undo<'u> {
 impl Undo<'_> {
     /// Returns the writes that cannot be kept. `changes` lead from `cutover` to `head`.
     pub fn run(&self, changes: &Changes) -> Result<Vec<Conflict>> {
-        let mut lost = Vec::new();
+        let (mut lost, mut converted, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        // A row's result can depend on other tables, so the old rows are verified before all
+        // writes, and the new ones after them.
         for (name, keys) in changes {
             let lowercase = name.to_ascii_lowercase();
-            let (input, output) = (self.plan.inputs.get(&lowercase), self.plan.outputs.get(&lowercase));
-            let all = || keys.old.iter().chain(&keys.new).collect();
-            let (failed, reason): (Vec<&Key>, String) = match (input, output) {
-                (_, None) => match copy_changes(name, keys, self.head, self.target) {
-                    Err(error) if error.kind() == maniac_base::Kind::Input => (all(), error.to_string()),
-                    copied => (copied.map(|()| Vec::new())?, String::new()),
-                },
-                (Some(input), Some(output)) if !output.is_whole && has_same_key(&input.layout, &output.layout) => (
-                    self.convert(input, &output.layout, keys)?,
-                    "the script cannot produce this row from a row of the old table".into(),
-                ),
-                _ => (all(), "the rows of this table have no counterpart in the old schema".into()),
+            match (self.plan.inputs.get(&lowercase), self.plan.outputs.get(&lowercase)) {
+                (Some(input), Some(output)) if !output.is_whole && has_same_key(input, &output.layout) => {
+                    converted.push((
+                        input,
+                        &output.layout,
+                        keys,
+                        self.inexact(&output.layout, &keys.old, self.cutover)?,
+                    ));
+                }
+                _ => others.push((name, keys, self.plan.changed.contains(&lowercase))),
+            }
+        }
+        for (name, keys, is_changed) in others {
+            let reason = match (!is_changed).then(|| copy_changes(name, keys, self.head, self.target)) {
+                None => "the rows of this table have no counterpart in the old schema".to_owned(),
+                Some(Err(error)) if error.kind() == maniac_base::Kind::Input => error.to_string(),
+                Some(Err(error)) => return Err(error),
+                Some(Ok(())) => continue,
             };
-            lost.extend(self.list(name, failed, &reason)?);
+            lost.extend(self.list(name, keys.old.iter().chain(&keys.new).collect(), &reason)?);
+        }
+        for (input, output, keys, failed) in &mut converted {
+            failed.extend(self.convert(input, output, keys)?);
+        }
+        for (_, output, keys, mut failed) in converted {
+            failed.extend(self.inexact(output, &keys.new, self.head)?);
+            lost.extend(self.list(
+                &output.name,
+                failed,
+                "the script cannot produce this row from a row of the old table",
+            )?);
         }
         self.carry_settings()?;
         Ok(lost)
     }
 
-    /// Writes the changes of one table, and returns the keys for which the result is not exact.
-    fn convert<'k>(&self, input: &'k PlannedTable, output: &Layout, keys: &'k ChangedKeys) -> Result<Vec<&'k Key>> {
-        let mut failed = self.inexact(input, output, &keys.old, self.cutover)?;
+    /// Writes the changes of one table, and returns the keys that may belong to another row.
+    fn convert<'k>(&self, input: &Layout, output: &Layout, keys: &'k ChangedKeys) -> Result<Vec<&'k Key>> {
         let (old, new): (HashSet<_>, HashSet<_>) =
             (keys.old.iter().map(encoded).collect(), keys.new.iter().map(encoded).collect());
-        input.layout.delete_keys(self.target, keys.old.iter().filter(|key| !new.contains(&encoded(key))))?;
-        let (before, after) = (input.layout.values(), output.values());
+        input.delete_keys(self.target, keys.old.iter().filter(|key| !new.contains(&encoded(key))))?;
+        let (before, after) = (input.values(), output.values());
         // A column that has only changed its name is at the same position.
         let counterpart = |(n, name): (usize, &String)| {
             let renamed = after.get(n).filter(|other| before.len() == after.len() && !before.contains(other));
             Some((name.clone(), after.iter().find(|other| *other == name).or(renamed)?.clone()))
         };
         let (to, from): (Vec<String>, Vec<String>) = before.iter().enumerate().filter_map(counterpart).unzip();
-        if to.len() < before.len() {
-            failed.extend(self.possibly_moved(output, keys)?);
-        }
-        let (table, key_count) = (input.layout.quoted_name(), input.layout.key().len());
+        let moved = if to.len() < before.len() { self.possibly_moved(output, keys)? } else { Vec::new() };
+        let (table, key_count) = (input.quoted_name(), input.key().len());
         let marks = Vec::from_iter((1..=to.len()).map(|n| format!("?{}", key_count + n))).join(", ");
         let (to, columns) = (to.join(", "), [output.key(), from].concat().join(", "));
         let mut select = self.head.prepare(&format!("SELECT {columns} FROM {table} WHERE {}", output.has_key()))?;
         let mut insert = self.target.prepare(&format!("INSERT OR ABORT INTO {table}({to}) VALUES ({marks})"))?;
         let mut update = self
             .target
-            .prepare(&format!("UPDATE OR ABORT {table} SET ({to}) = ({marks}) WHERE {}", input.layout.has_key()))?;
+            .prepare(&format!("UPDATE OR ABORT {table} SET ({to}) = ({marks}) WHERE {}", input.has_key()))?;
         for key in &keys.new {
             let write = if old.contains(&encoded(key)) { &mut update } else { &mut insert };
-            // The comparison below finds a row that a constraint has rejected.
+            // The verification finds a row that a constraint has rejected.
             match select.query_row(params_from_iter(key.iter().map(sql_value)), |row| pass(row, write)) {
                 Err(error) if is_constraint(&error) => {}
                 written => drop(written?),
             }
         }
-        failed.extend(self.inexact(input, output, &keys.new, self.head)?);
-        Ok(failed)
+        Ok(moved)
     }
 
     /// Returns the hidden rowids that may now belong to another row, as after VACUUM. The values of
@@ -104,25 +119,16 @@ impl Undo<'_> {
     }
 
     /// Returns the keys whose rows in `target` do not migrate to exactly their rows in `expected`.
-    fn inexact<'k>(
-        &self,
-        input: &'k PlannedTable,
-        output: &Layout,
-        keys: &'k [Key],
-        expected: &Connection,
-    ) -> Result<Vec<&'k Key>> {
-        let (mut failed, mut stored, mut wanted) =
-            (Vec::new(), input.layout.select_by_key(self.target)?, output.select_by_key(expected)?);
+    fn inexact<'k>(&self, output: &Layout, keys: &'k [Key], expected: &Connection) -> Result<Vec<&'k Key>> {
+        let (mut failed, name, mut wanted) =
+            (Vec::new(), output.name.to_ascii_lowercase(), output.select_by_key(expected)?);
         for keys in keys.chunks(MAX_ROWS) {
-            let mut rows: Vec<InputRow<'_>> = Vec::new();
-            for key in keys {
-                rows.extend(record(&mut stored, key)?.map(|_| (input, key)));
-            }
+            let rows = slice(self.plan, &[self.target], keys.iter().map(|key| (name.as_str(), key)).collect())?;
             let migrated = match Migrated::new(self.plan, self.target, &rows) {
                 Err(error) if error.kind() == maniac_base::Kind::Input => None,
                 migrated => Some(migrated?),
             };
-            let Some(migrated) = migrated.filter(|migrated| !self.fills_other_table(migrated, output)) else {
+            let Some(migrated) = migrated.filter(|migrated| !self.fills_other_table(migrated, &name)) else {
                 failed.extend(keys);
                 continue;
             };
@@ -134,9 +140,11 @@ impl Undo<'_> {
         Ok(failed)
     }
 
-    fn fills_other_table(&self, migrated: &Connection, output: &Layout) -> bool {
-        let mut others = self.plan.outputs.values().filter(|table| !table.is_whole && table.layout.name != output.name);
-        others.any(|table| table.layout.select_all(migrated).and_then(|mut rows| rows.exists([])) != Ok(false))
+    fn fills_other_table(&self, migrated: &Connection, input: &str) -> bool {
+        let others = self.plan.outputs.iter().filter(|(name, table)| *name != input && table.sources.contains(input));
+        others
+            .map(|(_, table)| table.layout.select_all(migrated))
+            .any(|select| select.and_then(|mut rows| rows.exists([])) != Ok(false))
     }
 
     fn list(&self, table: &str, mut keys: Vec<&Key>, reason: &str) -> Result<Vec<Conflict>> {
@@ -165,17 +173,4 @@ impl Undo<'_> {
 
 fn has_same_key(input: &Layout, output: &Layout) -> bool {
     output.has_stable_key() && input.key() == output.key() && input.id.is_some() == output.id.is_some()
-}
-
-fn encoded(key: &Key) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    key.iter().for_each(|value| push_value(&mut bytes, value));
-    bytes
-}
-
-/// Returns the encoded row with this key, if there is one.
-fn record(select: &mut Statement<'_>, key: &Key) -> rusqlite::Result<Option<Vec<u8>>> {
-    let encode =
-        |row: &rusqlite::Row<'_>| Ok(encoded(&values_of(row).map(|value| base_value(value).into_owned()).collect()));
-    select.query_row(params_from_iter(key.iter().map(sql_value)), encode).optional()
 }

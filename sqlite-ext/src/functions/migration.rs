@@ -4,12 +4,13 @@ use maniac_history::migration::State;
 use maniac_migrate::{MigrateError, Migration, Observer};
 use maniac_sqlite_host::Branch;
 use rusqlite::Result;
+use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 use rusqlite::functions::Context;
 
 use super::caller::{connection, should_continue, with_own_transaction};
 use super::merge::set_conflicts;
 use super::progress::Progress;
-use crate::errors::VfsResult;
+use crate::errors::{VfsResult, warn};
 
 /// Runs a step with the name in the first argument, and shows its progress.
 fn observe<T>(
@@ -29,8 +30,15 @@ pub fn start(context: &Context<'_>) -> Result<String> {
         Ok(bytes) => std::str::from_utf8(bytes)?.to_owned(),
         Err(_) => context.get(1)?,
     };
+    let foreign_keys = connection(context)?.db_config(SQLITE_DBCONFIG_ENABLE_FKEY)?;
     observe(context, "maniac_migration_start", |branch, name, observer| {
-        Ok(Migration::create(branch, name, &script, observer)?.prepare()?.name().to_owned())
+        let mut migration = Migration::create(branch, name, &script, foreign_keys, observer)?;
+        for warning in migration.warnings() {
+            // The function's result is a state, so the warning is printed and logged.
+            eprintln!("maniac: warning: {warning}");
+            warn(warning);
+        }
+        Ok(migration.prepare()?.name().to_owned())
     })
 }
 

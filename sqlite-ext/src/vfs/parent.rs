@@ -57,6 +57,17 @@ pub unsafe extern "C" fn sleep(vfs: *mut ffi::sqlite3_vfs, microseconds: c_int) 
     unsafe { (*parent(vfs)).xSleep.map_or(0, |sleep| sleep(parent(vfs), microseconds)) }
 }
 
+/// Reports the Julian day in milliseconds. The time stands still for the script of a migration.
+pub unsafe extern "C" fn current_time_int64(vfs: *mut ffi::sqlite3_vfs, out: *mut i64) -> c_int {
+    const UNIX_EPOCH_MS: i64 = 210_866_760_000_000;
+    // SAFETY: the arguments are SQLite's own.
+    unsafe {
+        let Some(time_ms) = maniac_migrate::script_time_ms() else { return real_time(vfs, out) };
+        *out = UNIX_EPOCH_MS.saturating_add(time_ms);
+    }
+    ffi::SQLITE_OK
+}
+
 /// Defines methods that only call the parent VFS.
 macro_rules! forward {
     ($($name:ident => $method:ident($($arg:ident: $type:ty),*) -> $result:ty, or $default:expr;)*) => {$(
@@ -82,5 +93,5 @@ forward! {
     randomness => xRandomness(size: c_int, out: *mut c_char) -> c_int, or 0;
     current_time => xCurrentTime(out: *mut f64) -> c_int, or ffi::SQLITE_ERROR;
     get_last_error => xGetLastError(size: c_int, out: *mut c_char) -> c_int, or 0;
-    current_time_int64 => xCurrentTimeInt64(out: *mut i64) -> c_int, or ffi::SQLITE_ERROR;
+    real_time => xCurrentTimeInt64(out: *mut i64) -> c_int, or ffi::SQLITE_ERROR;
 }

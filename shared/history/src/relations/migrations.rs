@@ -22,6 +22,7 @@ pub const MIGRATIONS: Relation = Relation {
         ("cutover_version", Type::Integer),
         ("error", Type::Text),
         ("script", Type::Text),
+        ("warnings", Type::Text),
     ],
 };
 
@@ -54,5 +55,6 @@ fn row(record: Record) -> Result<Row, HistoryError> {
         integer(record.cutover_version()?.map(|version| version.0 as i64)),
         record.error.into(),
         Field::Text(record.script),
+        (!record.warnings.is_empty()).then(|| record.warnings.join("\n")).into(),
     ])
 }

@@ -1,0 +1,172 @@
+//! Finds the writes that a statement causes through triggers and the actions of foreign keys.
+
+use std::collections::BTreeSet;
+
+use maniac_sqlite_format::{Affinity, has_keyword};
+use rusqlite::Connection;
+use sqlite3_parser::Bump;
+use sqlite3_parser::ast::{Expr, Id, Name, Operator, Stmt, TriggerCmd, TriggerEvent};
+
+use super::catalog::{Definition, OBJECTS, Reason, calls_random};
+use super::query::{Equality, Nulls, Query, Scan, Term};
+use crate::script::{name_of, parse_statement};
+
+pub const FIRES_TRIGGER: Reason = "it fires a trigger that does more than update the same row";
+const UNKNOWN_KEY: Reason = "it runs the action of a foreign key whose columns cannot be compared";
+
+#[derive(Clone, PartialEq)]
+pub enum Event {
+    Insert,
+    /// An update of these columns.
+    Update(BTreeSet<String>),
+    Delete,
+    /// The deletion by DROP TABLE, which fires no trigger of the table.
+    Drop,
+}
+
+/// A foreign key with CASCADE, SET NULL or SET DEFAULT.
+pub struct Referrer {
+    pub child: String,
+    cascades: bool,
+    /// The referring column, and the referenced one if it is named.
+    columns: Vec<(String, Option<String>)>,
+}
+
+impl Referrer {
+    /// Returns the keys that have an action for an event in `parent`.
+    pub fn all(db: &Connection, parent: &str, event: &Event) -> rusqlite::Result<Vec<Referrer>> {
+        let action = match event {
+            Event::Insert => return Ok(Vec::new()),
+            Event::Update(_) => "on_update",
+            Event::Delete | Event::Drop => "on_delete",
+        };
+        let mut query = db.prepare(&format!(
+            r#"SELECT lower(s.name), {action} = 'CASCADE', seq > 0, lower("from"), lower("to")
+               FROM {OBJECTS} s, pragma_foreign_key_list(s.name)
+               WHERE type = 'table' AND lower("table") = ? AND {action} NOT IN ('NO ACTION', 'RESTRICT')
+               ORDER BY 1, id, seq"#
+        ))?;
+        let mut keys: Vec<Referrer> = Vec::new();
+        for row in query.query_map([parent], |row| row.try_into())? {
+            let (child, cascades, continues, from, to) = row?;
+            match keys.last_mut().filter(|_| continues) {
+                Some(key) => key.columns.push((from, to)),
+                None => keys.push(Referrer { child, cascades, columns: vec![(from, to)] }),
+            }
+        }
+        keys.retain(|key| *event != Event::Drop || key.child != parent);
+        Ok(keys)
+    }
+
+    /// Describes the action as a statement on the child that looks up the parent.
+    fn query(&self, db: &Connection, parent: &Definition) -> Option<Query> {
+        let [mut child, mut lookup] =
+            [Definition::read(db, &self.child)?, parent.clone()].map(|table| Scan::new(table, "t".into(), false));
+        for (n, (from, to)) in self.columns.iter().enumerate() {
+            let (from, to) = (child.table.column(from)?, parent.column(to.as_ref().or(parent.primary_key.get(n))?)?);
+            if to.is_generated || (to.affinity == Affinity::Blob && from.affinity == Affinity::Text) {
+                return None;
+            }
+            child.reads.insert(from.name.clone());
+            lookup.reads.insert(to.name.clone());
+            lookup.equalities.push(Equality {
+                own: Term::of(1, to),
+                other: Term::of(0, from),
+                nulls: Nulls::NeverMatch,
+            });
+        }
+        Some(Query { scans: vec![child, lookup], ..Query::default() })
+    }
+}
+
+/// All writes of a statement, beginning with its own.
+pub struct Writes {
+    pub events: Vec<(Definition, Event)>,
+    /// The foreign key actions among them.
+    pub cascades: Vec<Query>,
+}
+
+impl Writes {
+    pub fn of(db: &Connection, table: Definition, event: Event, has_foreign_keys: bool) -> Result<Writes, Reason> {
+        let mut writes = Writes { events: Vec::new(), cascades: Vec::new() };
+        let mut pending = vec![(table, event)];
+        while let Some((table, event)) = pending.pop() {
+            if writes.events.iter().any(|(known, same)| known.name == table.name && *same == event) {
+                continue;
+            }
+            for sql in triggers(db, &table.name).map_err(|_| FIRES_TRIGGER)? {
+                let columns = updated_columns(&sql, &table, &event).ok_or(FIRES_TRIGGER)?;
+                pending.extend((!columns.is_empty()).then(|| (table.clone(), Event::Update(columns))));
+            }
+            let keys = if has_foreign_keys { Referrer::all(db, &table.name, &event) } else { Ok(Vec::new()) };
+            for key in keys.map_err(|_| UNKNOWN_KEY)? {
+                let query = key.query(db, &table).ok_or(UNKNOWN_KEY)?;
+                let (child, parent) = (&query.scans[0], &query.scans[1]);
+                let caused = match &event {
+                    Event::Update(columns) if columns.is_disjoint(&parent.reads) => continue,
+                    Event::Delete | Event::Drop if key.cascades => Event::Delete,
+                    _ => Event::Update(child.reads.clone()),
+                };
+                pending.push((child.table.clone(), caused));
+                writes.cascades.push(query);
+            }
+            writes.events.push((table, event));
+        }
+        Ok(writes)
+    }
+}
+
+fn triggers(db: &Connection, table: &str) -> rusqlite::Result<Vec<String>> {
+    let query = format!("SELECT sql FROM {OBJECTS} WHERE type = 'trigger' AND lower(tbl_name) = ?");
+    db.prepare(&query)?.query_map([table], |row| row.get(0))?.collect()
+}
+
+/// Returns the columns that a trigger sets in the row of an event, or `None` if it may do more. The
+/// usual case keeps a time of modification, so the new values may not come from any column.
+fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTreeSet<String>> {
+    let (arena, mut updated) = (Bump::new(), BTreeSet::new());
+    let Stmt::CreateTrigger { event: on, commands, .. } = parse_statement(&arena, sql).ok()? else { return None };
+    let column = |name: &Name<'_>| Some(table.column(&name_of(name.0))?.name.clone());
+    let assigned = match (&on, event) {
+        (TriggerEvent::UpdateOf(names), Event::Update(columns))
+            if names.iter().filter_map(column).any(|name| columns.contains(&name)) =>
+        {
+            columns
+        }
+        (TriggerEvent::Update, Event::Update(columns)) => columns,
+        (TriggerEvent::Insert, Event::Insert) | (TriggerEvent::Delete, Event::Delete) => return None,
+        _ => return Some(updated),
+    };
+    if calls_random(sql) || ["select", "in", "raise"].iter().any(|word| has_keyword(sql, word)) {
+        return None;
+    }
+    for command in commands {
+        let TriggerCmd::Update { or_conflict: None, tbl_name, sets, from: None, where_clause: Some(filter) } = command
+        else {
+            return None;
+        };
+        let Expr::Binary(Expr::Id(Id(key)), Operator::Equals, Expr::Qualified(row, same)) = filter else { return None };
+        let key = column(&Name(key)).filter(|key| Some(key) == column(same).as_ref())?;
+        let is_key = table.rowid.as_ref().is_some_and(|rowid| rowid.name == key) || table.primary_key == [key.clone()];
+        let reads_row = |value: &Expr<'_>| {
+            let text = value.to_string();
+            let tokens = maniac_sqlite_format::tokens(&text).unwrap_or_default();
+            tokens.iter().any(|token| table.column(&name_of(token.text)).is_some())
+        };
+        updated.extend(sets.iter().flat_map(|set| set.col_names.iter()).filter_map(column));
+        let is_same_row = name_of(tbl_name.name.0) == table.name && ["old", "new"].contains(&&*name_of(row.0));
+        let keeps_key = !assigned.contains(&key) && !updated.contains(&key);
+        if !(is_same_row && is_key && keeps_key) || sets.iter().any(|set| reads_row(&set.expr)) {
+            return None;
+        }
+    }
+    Some(updated)
+}
+
+/// Returns true if a trigger of the table mentions one of these columns.
+pub fn triggers_mention(db: &Connection, table: &str, columns: &BTreeSet<String>) -> bool {
+    let mentions = |sql: &String| {
+        maniac_sqlite_format::tokens(sql).iter().flatten().any(|token| columns.contains(&name_of(token.text)))
+    };
+    !columns.is_empty() && triggers(db, table).map_or(true, |all| all.iter().any(mentions))
+}

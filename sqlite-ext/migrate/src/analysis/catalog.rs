@@ -1,0 +1,146 @@
+//! Reads the schema that a statement of the script meets, and the statement's compiled program.
+
+use std::collections::BTreeSet;
+
+use maniac_sqlite_format::{Affinity, Collation, Encoding, Generated, SchemaRow, Table, TableKind};
+use rusqlite::{Connection, OptionalExtension};
+
+use crate::script::{ROWID_NAMES, with_actions};
+
+/// The objects of both schemas. `db` is the schema's number in a program.
+pub const OBJECTS: &str = "(SELECT 1 AS db, * FROM temp.sqlite_master UNION ALL SELECT 0, * FROM main.sqlite_master)";
+
+/// Why the result of a statement for a row may depend on all other rows.
+pub type Reason = &'static str;
+
+/// A column, or the hidden rowid.
+#[derive(Clone, PartialEq)]
+pub struct Column {
+    /// In lower case.
+    pub name: String,
+    pub affinity: Affinity,
+    pub collation: Collation,
+    pub is_not_null: bool,
+    pub is_generated: bool,
+    pub has_random_default: bool,
+}
+
+/// An ordinary table.
+#[derive(Clone)]
+pub struct Definition {
+    /// In lower case.
+    pub name: String,
+    pub sql: String,
+    pub columns: Vec<Column>,
+    /// The INTEGER PRIMARY KEY or the hidden rowid.
+    pub rowid: Option<Column>,
+    pub primary_key: Vec<String>,
+}
+
+impl Definition {
+    /// Returns `None` for a view, a virtual table or a missing table.
+    pub fn read(db: &Connection, name: &str) -> Option<Definition> {
+        let query = format!("SELECT sql FROM {OBJECTS} WHERE type = 'table' AND rootpage AND lower(name) = ?");
+        let (sql, name): (String, _) = (db.query_row(&query, [name], |row| row.get(0)).ok()?, name.to_owned());
+        let (kind, table_name) = ("table".to_owned(), name.clone());
+        let row = SchemaRow { rowid: 1, kind, name: name.clone(), table_name, root: 2, sql: Some(sql.clone()) };
+        let table = Table::from_row(&row, TableKind::Ordinary, Encoding::Utf8).ok()?;
+        let columns = Vec::from_iter(table.columns.iter().enumerate().map(|(n, column)| Column {
+            name: column.name.to_ascii_lowercase(),
+            affinity: column.affinity,
+            collation: column.collation.clone(),
+            is_not_null: column.not_null || table.rowid_alias == Some(n),
+            is_generated: matches!(column.generated, Generated::Stored | Generated::Virtual),
+            has_random_default: column.default_sql.as_deref().is_some_and(calls_random),
+        }));
+        let free = ROWID_NAMES.iter().find(|rowid| columns.iter().all(|column| column.name != **rowid));
+        let hidden = free.filter(|_| !table.without_rowid).map(|name| Column {
+            name: (*name).to_owned(),
+            affinity: Affinity::Integer,
+            collation: Collation::Binary,
+            is_not_null: true,
+            is_generated: false,
+            has_random_default: false,
+        });
+        let rowid = table.rowid_alias.map(|n| columns[n].clone()).or(hidden);
+        let primary_key = table.key_columns().into_iter().map(|n| columns[n].name.clone()).collect();
+        Some(Definition { name, sql, columns, rowid, primary_key })
+    }
+
+    /// Resolves a lower-case name.
+    pub fn column(&self, name: &str) -> Option<&Column> {
+        let rowid = self.rowid.as_ref().filter(|_| ROWID_NAMES.contains(&name));
+        self.columns.iter().find(|column| column.name == name).or(rowid)
+    }
+
+    pub fn stored_columns(&self) -> impl Iterator<Item = &Column> {
+        self.columns.iter().filter(|column| !column.is_generated)
+    }
+
+    pub fn hidden_rowid(&self) -> Option<&Column> {
+        self.rowid.as_ref().filter(|rowid| !self.columns.contains(rowid))
+    }
+
+    pub fn has_keyword(&self, keyword: &str) -> bool {
+        maniac_sqlite_format::has_keyword(&self.sql, keyword)
+    }
+}
+
+pub fn is_random(function: &str) -> bool {
+    ["random", "randomblob"].contains(&function)
+}
+
+pub fn calls_random(sql: &str) -> bool {
+    let tokens = maniac_sqlite_format::tokens(sql).unwrap_or_default();
+    tokens.windows(2).any(|call| is_random(&call[0].unquoted().to_ascii_lowercase()) && call[1].is_sign("("))
+}
+
+/// What a statement uses, including through views, defaults, triggers and foreign keys.
+#[derive(Default)]
+pub struct Program {
+    /// The tables that it reads or writes, except SQLite's own.
+    pub opened: BTreeSet<String>,
+    pub written: BTreeSet<String>,
+    pub functions: BTreeSet<String>,
+    /// The addresses of its virtual tables.
+    pub virtual_tables: BTreeSet<String>,
+}
+
+impl Program {
+    pub fn compile(db: &Connection, sql: &str, has_foreign_keys: bool) -> rusqlite::Result<Program> {
+        let instructions: Vec<(String, i64, i64, i64, String)> = with_actions(db, has_foreign_keys, || {
+            let read = |row: &rusqlite::Row<'_>| {
+                Ok((
+                    row.get("opcode")?,
+                    row.get("p1")?,
+                    row.get("p2")?,
+                    row.get("p3")?,
+                    row.get("p4").unwrap_or_default(),
+                ))
+            };
+            db.prepare(&format!("EXPLAIN {sql}"))?.query_map([], read)?.collect()
+        })?;
+        // A new table's root page is in a register.
+        let creates = instructions.iter().any(|(opcode, ..)| opcode == "CreateBtree");
+        let mut owner = db.prepare(&format!("SELECT lower(tbl_name) FROM {OBJECTS} WHERE (rootpage, db) = (?, ?)"))?;
+        let mut program = Program::default();
+        for (opcode, p1, p2, p3, p4) in instructions {
+            let mut open = |root: (i64, i64), writes: bool| {
+                let table = owner.query_row(root, |row| row.get::<_, String>(0)).optional()?;
+                let table = table.filter(|name| !name.starts_with("sqlite_"));
+                program.written.extend(table.clone().filter(|_| writes));
+                program.opened.extend(table);
+                rusqlite::Result::<()>::Ok(())
+            };
+            match opcode.as_str() {
+                "OpenRead" | "ReopenIdx" => open((p2, p3), false)?,
+                "OpenWrite" if !creates => open((p2, p3), true)?,
+                "Clear" => open((p1, p2), true)?,
+                "Function" => program.functions.extend(p4.split('(').next().map(str::to_ascii_lowercase)),
+                "VOpen" | "VUpdate" => program.virtual_tables.extend([p4]),
+                _ => {}
+            }
+        }
+        Ok(program)
+    }
+}

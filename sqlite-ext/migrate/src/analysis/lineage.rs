@@ -1,0 +1,73 @@
+//! Tracks from which rows and columns of the source the content of each table comes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::catalog::Definition;
+use super::query::Term;
+
+/// The rows that one table of the source contributes to a table.
+#[derive(Clone, Default)]
+pub struct Origin {
+    pub source: String,
+    /// The source's column for each column that still has its values, affinity and collation.
+    pub columns: BTreeMap<String, String>,
+    /// True if each row of the source contributes exactly one row.
+    pub has_all_rows: bool,
+}
+
+impl Origin {
+    /// Returns true if the term can be evaluated on the source.
+    pub fn knows(&self, term: &Term) -> bool {
+        term.columns.values().all(|column| self.columns.contains_key(&column.name))
+    }
+}
+
+/// A table at one point of the script.
+#[derive(Clone, Default)]
+pub struct Lineage {
+    pub origins: Vec<Origin>,
+    /// True if it is a table of the source that the script has at most read.
+    pub is_untouched: bool,
+    /// True if some rows belong to no single row of the source, such as constants.
+    pub has_free_rows: bool,
+    /// True if its content can differ between two runs on the same rows.
+    pub is_unrepeatable: bool,
+    /// The columns that may hold random values.
+    pub random_columns: BTreeSet<String>,
+    /// True if rows have been copied into it.
+    pub is_filled: bool,
+    /// True if SQLite has chosen hidden rowids in it, so that these depend on other rows.
+    pub is_renumbered: bool,
+    /// True if its AUTOINCREMENT counter depends on copied rows that a run may lack.
+    pub has_partial_counter: bool,
+}
+
+impl Lineage {
+    pub fn of_source(table: &Definition) -> Lineage {
+        let names = table.stored_columns().chain(&table.rowid).map(|column| (column.name.clone(), column.name.clone()));
+        let origin = Origin { source: table.name.clone(), columns: names.collect(), has_all_rows: true };
+        Lineage { origins: vec![origin], is_untouched: true, ..Lineage::default() }
+    }
+
+    pub fn knows(&self, term: &Term) -> bool {
+        self.origins.iter().all(|origin| origin.knows(term))
+    }
+
+    pub fn sources(&self) -> BTreeSet<String> {
+        self.origins.iter().map(|origin| origin.source.clone()).collect()
+    }
+
+    /// Renames a column, or drops it if `new` is `None`.
+    pub fn rename_column(&mut self, old: &str, new: Option<&String>) {
+        for origin in &mut self.origins {
+            let source = origin.columns.remove(old);
+            origin.columns.extend(new.cloned().zip(source));
+        }
+        if self.random_columns.remove(old) {
+            self.random_columns.extend(new.cloned());
+        }
+    }
+}
+
+/// The tables that the script has used so far, by lower-case name.
+pub type Lineages = BTreeMap<String, Lineage>;

@@ -1,0 +1,315 @@
+//! Follows a script through an empty database, and finds out which rows of the source belong
+//! together.
+//!
+//! ```text
+//!   statement ─ syntax, resolve ─▶ query ─ row_wise, actions, lookups ─▶ links, lineage
+//!                     └───────── not row by row ──────────┴─▶ its tables are pinned
+//! ```
+//!
+//! Pinned rows take part in every run of the script, so any statement on them has its exact result.
+
+mod actions;
+mod catalog;
+mod lineage;
+mod lookups;
+mod query;
+mod resolve;
+mod row_wise;
+mod syntax;
+
+use std::collections::BTreeSet;
+
+use maniac_sqlite_format::tokens;
+use rusqlite::Connection;
+
+use self::actions::{Event, Referrer};
+use self::catalog::{Definition, OBJECTS, Program, Reason, is_random};
+use self::lineage::{Lineage, Lineages, Origin};
+use self::resolve::USES_RANDOM;
+use crate::error::Result;
+use crate::link::{Extent, Link, Selection};
+use crate::script::{Action, Statement, name_of};
+
+const COUNTERS: &str = "sqlite_sequence";
+const USES_COUNTERS: Reason = "it uses sqlite_sequence";
+const NO_KEY: Reason = "it looks up rows without an equality between columns that the script has not changed";
+
+/// Rows that a run may need all at once, so that there must be few.
+pub struct Bounded {
+    pub rows: Selection,
+    pub statement: String,
+    pub reason: Reason,
+    /// True if the statement only adds constants to this table, as a tool's bookkeeping does.
+    pub is_routine: bool,
+}
+
+#[derive(Default)]
+pub struct Analysis {
+    pub tables: Lineages,
+    /// The tables of the source that the script uses.
+    pub sources: BTreeSet<String>,
+    /// The shadow tables of the virtual tables that the script creates or drops.
+    pub detached: BTreeSet<String>,
+    /// The tables that are written while foreign keys are enforced.
+    pub enforced: BTreeSet<String>,
+    pub links: Vec<Link>,
+    pub pinned: Vec<Selection>,
+    pub bounded: Vec<Bounded>,
+    pub warnings: Vec<String>,
+    /// The tables that the previous statement has pinned, if it was an INSERT of constants.
+    last_insert: Option<BTreeSet<String>>,
+}
+
+impl Analysis {
+    /// Analyzes the next statement, and applies its changes of the schema to `db`.
+    pub fn step(&mut self, db: &Connection, statement: &Statement) -> Result<()> {
+        let last_insert = self.last_insert.take();
+        match &statement.action {
+            Action::Other | Action::Index(_) => statement.run(db),
+            Action::Insert(table) | Action::Update(table) | Action::Delete(table) => {
+                self.write(db, statement, table, last_insert)
+            }
+            Action::Create { table, is_copy } => self.create(db, statement, table, *is_copy),
+            Action::Drop(table) if Definition::read(db, table).is_some() => self.drop_table(db, statement, table),
+            Action::Drop(_) | Action::CreateVirtual => {
+                let before = table_names(db)?;
+                statement.run(db)?;
+                self.detached.extend(table_names(db)?.symmetric_difference(&before).map(|(_, name)| name.clone()));
+                Ok(())
+            }
+            Action::Alter { table, column } => {
+                let lineage = self.change(db, statement, table)?;
+                if let Some((old, new)) = column {
+                    lineage.rename_column(old, new.as_ref());
+                }
+                statement.run(db)
+            }
+            Action::Rename { from, to } => {
+                let lineage = self.change(db, statement, from)?.clone();
+                self.tables.remove(from);
+                self.tables.insert(to.clone(), lineage);
+                self.enforced.extend(self.enforced.contains(from).then(|| to.clone()));
+                statement.run(db)?;
+                check_one_table(db, statement, to)
+            }
+        }
+    }
+
+    /// Pins the resulting tables whose rows cannot be found again without their random values.
+    pub fn finish(&mut self, db: &Connection) -> Result<()> {
+        let keys = r#"SELECT i.name, lower(c.name), c."notnull" OR i.origin = 'pk'
+            FROM pragma_index_list(?1) i, pragma_index_info(i.name) k LEFT JOIN pragma_table_info(?1) c ON c.name = k.name
+            WHERE i."unique" AND NOT i.partial"#;
+        for (name, lineage) in self.tables.clone().into_iter().filter(|(_, table)| !table.random_columns.is_empty()) {
+            let Some(table) = Definition::read(db, &name) else { continue };
+            let parts: Vec<(String, Option<String>, Option<bool>)> =
+                db.prepare(keys)?.query_map([&name], |row| row.try_into())?.collect::<Result<_, _>>()?;
+            let has_key = parts.chunk_by(|one, next| one.0 == next.0).any(|key| {
+                let is_fixed = |column: &String| !lineage.random_columns.contains(column);
+                key.iter().all(|(_, column, is_set)| *is_set == Some(true) && column.as_ref().is_some_and(is_fixed))
+            });
+            if !has_key && (table.rowid.is_none() || lineage.is_renumbered) {
+                let reason = "it stores random values in a table that has no other unique key";
+                lineage.sources().iter().for_each(|source| self.pin(source, "the script".into(), reason, false));
+            }
+        }
+        Ok(())
+    }
+
+    fn lineage(&mut self, db: &Connection, statement: &Statement, name: &str) -> Result<&mut Lineage> {
+        let Some(table) = Definition::read(db, name) else {
+            db.prepare(&statement.sql).map_err(|error| statement.failure(error))?;
+            return Err(statement.refuse(format!("{name} is a virtual table. Change it after the cutover")));
+        };
+        let lineage = self.tables.entry(table.name.clone()).or_insert_with(|| Lineage::of_source(&table));
+        self.sources.extend(lineage.sources());
+        Ok(lineage)
+    }
+
+    fn change(&mut self, db: &Connection, statement: &Statement, name: &str) -> Result<&mut Lineage> {
+        let lineage = self.lineage(db, statement, name)?;
+        lineage.is_untouched = false;
+        Ok(lineage)
+    }
+
+    fn create(&mut self, db: &Connection, statement: &Statement, table: &str, is_copy: bool) -> Result<()> {
+        let program = is_copy.then(|| compile(db, statement, false)).transpose()?;
+        let existed = Definition::read(db, table).is_some();
+        statement.run(db)?;
+        check_one_table(db, statement, table)?;
+        if existed || Definition::read(db, table).is_none() {
+            return Ok(());
+        }
+        self.tables.insert(table.to_owned(), Lineage::default());
+        program.map_or(Ok(()), |program| self.trace(db, statement, table, program, None))
+    }
+
+    fn drop_table(&mut self, db: &Connection, statement: &Statement, table: &str) -> Result<()> {
+        self.change(db, statement, table)?;
+        if statement.has_foreign_keys || statement.asks_for_foreign_keys {
+            let mut children = Vec::from_iter(Referrer::all(db, table, &Event::Drop)?.into_iter().map(|key| key.child));
+            children.dedup();
+            let (name, list) = (statement.describe(), children.join(", "));
+            if statement.has_foreign_keys && !children.is_empty() {
+                self.warnings.push(format!(
+                    "{name} cascades: it deletes or changes the rows of {list} that refer to {table}, because foreign \
+                     keys are enforced. To keep them, roll back, and put PRAGMA foreign_keys = OFF before it, outside \
+                     any transaction"
+                ));
+                self.write(db, statement, table, None)?;
+            } else if !children.is_empty() {
+                self.warnings.push(format!(
+                    "{name} would cascade to the rows of {list} if the PRAGMA foreign_keys before it took effect. It \
+                     does not in the transaction of the script's tool, so they are kept"
+                ));
+            }
+        }
+        self.tables.remove(table);
+        statement.run(db)
+    }
+
+    fn write(
+        &mut self,
+        db: &Connection,
+        statement: &Statement,
+        table: &str,
+        last_insert: Option<BTreeSet<String>>,
+    ) -> Result<()> {
+        let mut program = compile(db, statement, false)?;
+        if statement.has_foreign_keys {
+            // The tables that are only read to check a key are left out, unless an action may run.
+            let enforcing = compile(db, statement, true)?;
+            self.enforced.extend(enforcing.written.clone());
+            if enforcing.written != program.written {
+                program = enforcing;
+            }
+        }
+        self.trace(db, statement, table, program, last_insert)
+    }
+
+    fn trace(
+        &mut self,
+        db: &Connection,
+        statement: &Statement,
+        target: &str,
+        mut program: Program,
+        last_insert: Option<BTreeSet<String>>,
+    ) -> Result<()> {
+        let names = BTreeSet::from_iter(tokens(&statement.sql).iter().flatten().map(|token| name_of(token.text)));
+        let reads_history = ["changes", "last_insert_rowid"].iter().any(|name| program.functions.contains(*name));
+        if reads_history {
+            let reason = "changes() and last_insert_rowid() can only follow an INSERT with VALUES";
+            program.opened.extend(last_insert.ok_or_else(|| statement.refuse(reason))?);
+        }
+        let traced = if names.contains(COUNTERS) {
+            self.complete_counters(db, statement);
+            Err(USES_COUNTERS)
+        } else if reads_history {
+            Err("it depends on the previous statement")
+        } else {
+            row_wise::trace(db, statement, target, self.tables.clone())
+        };
+        let (links, tables) = match traced {
+            Ok(traced) => traced,
+            Err(reason) => return self.pin_tables(db, statement, target, program, reason),
+        };
+        self.sources.extend(tables.values().flat_map(Lineage::sources));
+        self.tables = tables;
+        for link in links {
+            if link.to.values.is_empty() {
+                let (rows, statement) = (link.to.clone(), statement.describe());
+                self.bounded.push(Bounded { rows, statement, reason: NO_KEY, is_routine: false });
+            }
+            if !self.links.contains(&link) {
+                self.links.push(link);
+            }
+        }
+        Ok(())
+    }
+
+    /// Pins all rows that a statement reads or writes.
+    fn pin_tables(
+        &mut self,
+        db: &Connection,
+        statement: &Statement,
+        target: &str,
+        mut program: Program,
+        reason: Reason,
+    ) -> Result<()> {
+        if target != COUNTERS && Definition::read(db, target).is_some() {
+            program.opened.insert(target.to_owned());
+            program.written.insert(target.to_owned());
+        }
+        let mut is_unrepeatable = reason == USES_COUNTERS || program.functions.iter().any(|name| is_random(name));
+        let (mut sources, is_constant) = (BTreeSet::new(), reason == syntax::INSERTS_CONSTANTS);
+        for name in &program.opened {
+            let lineage = self.lineage(db, statement, name)?;
+            is_unrepeatable |= lineage.is_unrepeatable || !lineage.random_columns.is_empty();
+            for source in lineage.sources() {
+                self.pin(&source, statement.describe(), reason, is_constant && name == target);
+                sources.insert(source);
+            }
+        }
+        if target == COUNTERS && program.functions.iter().any(|name| is_random(name)) {
+            return Err(statement.refuse(USES_RANDOM));
+        }
+        let origins = Vec::from_iter(sources.into_iter().map(|source| Origin { source, ..Origin::default() }));
+        for name in &program.written {
+            let lineage = self.change(db, statement, name)?;
+            let (origins, is_filled) = (origins.clone(), lineage.is_filled || !is_constant);
+            *lineage = Lineage { origins, has_free_rows: true, is_unrepeatable, is_filled, ..Lineage::default() };
+        }
+        self.last_insert = is_constant.then_some(program.opened);
+        Ok(())
+    }
+
+    fn pin(&mut self, source: &str, statement: String, reason: Reason, is_routine: bool) {
+        let rows = Selection::of(source, Extent::All);
+        if !self.pinned.contains(&rows) {
+            self.pinned.push(rows.clone());
+            self.bounded.push(Bounded { rows, statement, reason, is_routine });
+        }
+    }
+
+    /// Makes all AUTOINCREMENT counters exact in every run. After a plain copy, the row with the
+    /// largest id suffices for that.
+    fn complete_counters(&mut self, db: &Connection, statement: &Statement) {
+        for (name, lineage) in self.tables.clone().into_iter().filter(|(_, table)| table.has_partial_counter) {
+            let id = Definition::read(db, &name).and_then(|table| table.rowid);
+            for origin in &lineage.origins {
+                match id.as_ref().and_then(|id| origin.columns.get(&id.name)).filter(|_| origin.has_all_rows) {
+                    Some(id) => self.pinned.push(Selection::of(&origin.source, Extent::Largest(id.clone()))),
+                    None => self.pin(&origin.source, statement.describe(), USES_COUNTERS, false),
+                }
+            }
+            self.tables.insert(name, Lineage { has_partial_counter: false, ..lineage });
+        }
+    }
+}
+
+/// Compiles a statement, and refuses what a run in memory cannot repeat.
+fn compile(db: &Connection, statement: &Statement, has_foreign_keys: bool) -> Result<Program> {
+    let program = Program::compile(db, &statement.sql, has_foreign_keys).map_err(|error| statement.failure(error))?;
+    let json = || Program::compile(db, "SELECT 1 FROM json_each(1), json_tree(1)", false).unwrap_or_default();
+    let is_local =
+        |name: &&String| name.starts_with("maniac_") || ["sqlite_offset", "total_changes"].contains(&name.as_str());
+    if let Some(function) = program.functions.iter().find(is_local) {
+        Err(statement.refuse(format!("{function}() would have another result in the replay. Use a constant")))
+    } else if !program.virtual_tables.is_empty() && !program.virtual_tables.is_subset(&json().virtual_tables) {
+        Err(statement.refuse("it uses a virtual table, possibly through a trigger. Run it after the cutover"))
+    } else {
+        Ok(program)
+    }
+}
+
+fn table_names(db: &Connection) -> rusqlite::Result<BTreeSet<(u8, String)>> {
+    let query = format!("SELECT db, lower(name) FROM {OBJECTS} WHERE type = 'table'");
+    db.prepare(&query)?.query_map([], |row| row.try_into())?.collect()
+}
+
+fn check_one_table(db: &Connection, statement: &Statement, table: &str) -> Result<()> {
+    match table_names(db)?.iter().filter(|(_, name)| name == table).count() {
+        0 | 1 => Ok(()),
+        _ => Err(statement.refuse(format!("the temporary table {table} hides another table. Rename it"))),
+    }
+}

@@ -1,0 +1,108 @@
+//! The tables, conditions and results of one statement, independent of its syntax.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maniac_sqlite_format::quote_identifier;
+
+use super::catalog::{Column, Definition};
+
+/// A deterministic expression of one row of one [`Scan`].
+#[derive(Clone)]
+pub struct Term {
+    /// An index into [`Query::scans`].
+    pub scan: usize,
+    pub sql: String,
+    /// The column for each name in `sql`.
+    pub columns: BTreeMap<String, Column>,
+    pub is_column: bool,
+}
+
+impl Term {
+    pub fn of(scan: usize, column: &Column) -> Term {
+        let columns = BTreeMap::from([(column.name.clone(), column.clone())]);
+        Term { scan, sql: quote_identifier(&column.name), columns, is_column: true }
+    }
+
+    /// Returns the column that the term consists of.
+    pub fn column(&self) -> Option<&Column> {
+        self.columns.values().next().filter(|_| self.is_column)
+    }
+
+    /// Returns the condition that the term is NULL, unless it never is.
+    pub fn null_test(&self) -> Option<Term> {
+        let test = Term { sql: format!("({}) IS NULL", self.sql), is_column: false, ..self.clone() };
+        self.column().is_none_or(|column| !column.is_not_null).then_some(test)
+    }
+}
+
+/// How NULL affects an [`Equality`].
+#[derive(Clone, Copy, PartialEq)]
+pub enum Nulls {
+    NeverMatch,
+    /// As in NOT IN: a looked-up NULL matters for every row. A NULL that is searched for depends on
+    /// whether the subquery has any row, which without a WHERE clause any row of the table shows.
+    Matter {
+        has_where: bool,
+    },
+}
+
+/// Says that a row of a scan matters only if `own` equals `other`, a term of another scan.
+pub struct Equality {
+    pub own: Term,
+    pub other: Term,
+    pub nulls: Nulls,
+}
+
+/// One occurrence of a table in a statement.
+pub struct Scan {
+    pub table: Definition,
+    pub alias: String,
+    /// True for the right side of a LEFT JOIN.
+    pub is_optional: bool,
+    /// A row matters only if it satisfies all of these.
+    pub filters: Vec<Term>,
+    pub equalities: Vec<Equality>,
+    /// The columns that the statement uses, other than by copying them from the driving row.
+    pub reads: BTreeSet<String>,
+}
+
+impl Scan {
+    pub fn new(table: Definition, alias: String, is_optional: bool) -> Scan {
+        Scan { table, alias, is_optional, filters: Vec::new(), equalities: Vec::new(), reads: BTreeSet::new() }
+    }
+
+    pub fn read_all(&mut self) {
+        self.reads.extend(self.table.columns.iter().map(|column| column.name.clone()));
+    }
+}
+
+/// A value that a statement stores.
+#[derive(Clone)]
+pub enum Stored {
+    Column(Term),
+    /// A CAST of a column.
+    Cast(Term),
+    Random,
+    Computed,
+}
+
+/// A statement that produces, changes or deletes rows for each row of one table.
+#[derive(Default)]
+pub struct Query {
+    pub scans: Vec<Scan>,
+    /// The index of that table's scan. All other scans are lookups.
+    pub driver: usize,
+    /// The driver's columns on which rows agree that GROUP BY or DISTINCT combines.
+    pub groups: Vec<Term>,
+    /// The target's columns, if the statement lists them.
+    pub columns: Option<Vec<String>>,
+    pub values: Vec<Stored>,
+    /// True if each row of the driver yields exactly one row.
+    pub is_complete: bool,
+}
+
+impl Query {
+    pub fn lookups(&self) -> impl Iterator<Item = &Scan> {
+        self.scans.iter().enumerate().filter(|(n, _)| *n != self.driver).map(|(_, scan)| scan)
+    }
+}

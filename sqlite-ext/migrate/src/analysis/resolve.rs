@@ -1,0 +1,352 @@
+//! Resolves the names in expressions and subqueries, and collects the conditions of each scan.
+//!
+//! A condition that is not understood is left out, which only makes a lookup need more rows.
+
+use rusqlite::Connection;
+use sqlite3_parser::ast::{
+    As, Expr, FromClause, FunctionCallOrder, Id, JoinConstraint, JoinOperator, JoinType, Name, OneSelect, Operator,
+    ResultColumn, Select, SelectTable, With,
+};
+
+use super::catalog::{Column, Definition, Reason, is_random};
+use super::query::{Equality, Nulls, Scan, Term};
+use crate::script::name_of;
+
+pub const COMBINES_ROWS: Reason = "it combines or limits rows";
+pub const UNKNOWN_FORM: Reason = "it reads rows through a view, or in another way that cannot be traced";
+pub const USES_RANDOM: Reason = "it computes with a random value";
+
+/// The names that one SELECT defines.
+#[derive(Default)]
+pub struct Scope {
+    pub scans: Vec<usize>,
+    /// The aliases of its subqueries and table-valued functions, whose columns are unknown.
+    pub derived: Vec<String>,
+    result_names: Vec<String>,
+    pub has_aggregate: bool,
+    /// True if a join has USING or NATURAL.
+    pub merges_columns: bool,
+}
+
+/// What an expression refers to.
+#[derive(Default)]
+struct Uses {
+    /// The scan, the name as written, and the column.
+    columns: Vec<(usize, String, Column)>,
+    /// True if the expression may depend on anything else.
+    is_opaque: bool,
+}
+
+pub struct Resolver<'c> {
+    db: &'c Connection,
+    pub scans: Vec<Scan>,
+    pub scope: Scope,
+    outer: Vec<Scope>,
+    common_tables: Vec<String>,
+    /// The number of SELECTs that have been visited.
+    pub selects: usize,
+    /// True if a visited expression has called a random function.
+    pub has_random: bool,
+}
+
+impl<'c> Resolver<'c> {
+    pub fn new(db: &'c Connection) -> Resolver<'c> {
+        let (scans, scope, outer, common_tables) = Default::default();
+        Resolver { db, scans, scope, outer, common_tables, selects: 0, has_random: false }
+    }
+
+    pub fn add_common_tables(&mut self, with: Option<&With<'_>>) -> Result<(), Reason> {
+        let tables = with.map_or(&[][..], |with| with.ctes);
+        self.common_tables.extend(tables.iter().map(|table| name_of(table.tbl_name.0)));
+        let hidden = format!("SELECT 1 FROM {} WHERE lower(name) = ?", super::catalog::OBJECTS);
+        for table in tables {
+            if self.db.query_row(&hidden, [name_of(table.tbl_name.0)], |_| Ok(())).is_ok() {
+                return Err(UNKNOWN_FORM);
+            }
+            self.derived_table(table.select)?;
+        }
+        Ok(())
+    }
+
+    /// Visits a subquery whose outer names may belong to other scopes than the enclosing ones.
+    fn derived_table(&mut self, select: &Select<'_>) -> Result<(), Reason> {
+        let first = self.scans.len();
+        self.subquery(select)?;
+        self.scans[first..].iter_mut().for_each(|scan| scan.equalities.retain(|pair| pair.other.scan >= first));
+        Ok(())
+    }
+
+    /// Returns true if a column may have been read without a trace: SQLite resolves a common table
+    /// expression where it is used.
+    pub fn may_miss_reads(&self) -> bool {
+        !self.common_tables.is_empty()
+    }
+
+    pub fn add_table(&mut self, name: &Name<'_>, alias: Option<&Name<'_>>, is_optional: bool) -> Result<(), Reason> {
+        let (alias, name) = (name_of(alias.unwrap_or(name).0), name_of(name.0));
+        if self.common_tables.contains(&name) {
+            self.scope.derived.push(alias);
+        } else {
+            self.scope.scans.push(self.scans.len());
+            self.scans.push(Scan::new(Definition::read(self.db, &name).ok_or(UNKNOWN_FORM)?, alias, is_optional));
+        }
+        Ok(())
+    }
+
+    /// Adds the tables and the conditions of a statement or a SELECT to the current scope.
+    pub fn add_clauses(&mut self, from: Option<&FromClause<'_>>, filter: Option<&Expr<'_>>) -> Result<(), Reason> {
+        let first = from.and_then(|from| from.select).map(|table| (table, JoinType::INNER, None));
+        let joins = from.iter().flat_map(|from| from.joins.iter().flatten()).map(|join| match join.operator {
+            JoinOperator::TypedJoin(Some(kind)) => (&join.table, kind, join.constraint.as_ref()),
+            _ => (&join.table, JoinType::INNER, join.constraint.as_ref()),
+        });
+        let (mut conditions, mut arguments) = (Vec::new(), Vec::new());
+        for (table, kind, constraint) in first.into_iter().chain(joins) {
+            let (is_left, before) = (kind.contains(JoinType::LEFT), self.scope.scans.len());
+            match table {
+                _ if kind.contains(JoinType::RIGHT) => return Err(UNKNOWN_FORM),
+                SelectTable::Table(table, alias, _) => self.add_table(&table.name, alias_of(alias), is_left)?,
+                SelectTable::TableCall(function, values, alias) => {
+                    self.scope.derived.push(name_of(alias_of(alias).unwrap_or(&function.name).0));
+                    arguments.extend(values.unwrap_or_default());
+                }
+                SelectTable::Select(select, alias) => {
+                    // The subquery does not see the other tables of this FROM clause.
+                    let scope = std::mem::take(&mut self.scope);
+                    self.subquery(select)?;
+                    self.scope = scope;
+                    self.scope.derived.push(alias_of(alias).map(|name| name_of(name.0)).unwrap_or_default());
+                }
+                SelectTable::Sub(..) => return Err(UNKNOWN_FORM),
+            }
+            if let Some(JoinConstraint::On(condition)) = constraint {
+                conditions.push((condition, is_left.then(|| self.scope.scans[before..].to_vec())));
+            } else if constraint.is_some() || kind.contains(JoinType::NATURAL) {
+                self.scope.merges_columns = true;
+                self.read_all();
+            }
+        }
+        self.visit(arguments)?;
+        let required = Vec::from_iter(self.scope.scans.iter().copied().filter(|n| !self.scans[*n].is_optional));
+        for (condition, restricted) in conditions {
+            self.condition(condition, restricted.as_ref().unwrap_or(&required))?;
+        }
+        filter.map_or(Ok(()), |filter| self.condition(filter, &required))
+    }
+
+    fn read_all(&mut self) {
+        self.scope.scans.iter().for_each(|n| self.scans[*n].read_all());
+    }
+
+    /// Visits a condition that the rows of the `restricted` scans must satisfy.
+    fn condition(&mut self, condition: &Expr<'_>, restricted: &[usize]) -> Result<(), Reason> {
+        let mut uses = Uses::default();
+        match condition {
+            Expr::Parenthesized(inner) if inner.len() == 1 => return self.condition(&inner[0], restricted),
+            Expr::Binary(left, Operator::And, right) => {
+                return self.condition(left, restricted).and_then(|()| self.condition(right, restricted));
+            }
+            Expr::InSelect { lhs, not: false, rhs } => return self.membership(lhs, rhs, true, &mut uses),
+            Expr::Binary(left, Operator::Equals, right) => {
+                if let (Some(left), Some(right)) = (self.term(left, &mut uses)?, self.term(right, &mut uses)?) {
+                    for (own, other) in [(left.clone(), right.clone()), (right, left)] {
+                        if own.scan != other.scan && restricted.contains(&own.scan) {
+                            self.scans[own.scan].equalities.push(Equality { own, other, nulls: Nulls::NeverMatch });
+                        }
+                    }
+                }
+            }
+            _ => self.walk(condition, &mut uses)?,
+        }
+        if let Some(filter) = term_of(condition, &uses).filter(|filter| restricted.contains(&filter.scan)) {
+            self.scans[filter.scan].filters.push(filter);
+        }
+        Ok(())
+    }
+
+    /// Visits `value IN (select)`. With `must_hold`, NULL has the same effect as false.
+    fn membership(
+        &mut self,
+        value: &Expr<'_>,
+        select: &Select<'_>,
+        must_hold: bool,
+        uses: &mut Uses,
+    ) -> Result<(), Reason> {
+        let (other, own) = (self.term(value, uses)?, self.subquery(select)?);
+        uses.is_opaque = true;
+        if let (Some(own), Some(other), OneSelect::Select { from: Some(from), where_clause, group_by, .. }) =
+            (own, other, &select.body.select)
+            && (must_hold || (from.joins.is_none() && group_by.is_none()))
+        {
+            let nulls = if must_hold { Nulls::NeverMatch } else { Nulls::Matter { has_where: where_clause.is_some() } };
+            self.scans[own.scan].equalities.push(Equality { own, other, nulls });
+        }
+        Ok(())
+    }
+
+    /// Visits a subquery. Returns its only result, if the rows that have one value of it decide
+    /// alone whether the subquery yields that value.
+    fn subquery(&mut self, select: &Select<'_>) -> Result<Option<Term>, Reason> {
+        self.add_common_tables(select.with.as_ref())?;
+        let mut result = None;
+        let compounds = select.body.compounds.iter().flatten().map(|compound| &compound.select);
+        for part in [&select.body.select].into_iter().chain(compounds) {
+            self.outer.push(std::mem::take(&mut self.scope));
+            result = self.simple_select(part)?;
+            self.visit(select.order_by.unwrap_or_default().iter().map(|column| &column.expr))?;
+            self.scope = self.outer.pop().unwrap_or_default();
+        }
+        Ok(result.filter(|_| select.body.compounds.is_none() && select.limit.is_none() && select.order_by.is_none()))
+    }
+
+    fn simple_select(&mut self, select: &OneSelect<'_>) -> Result<Option<Term>, Reason> {
+        let (columns, groups, having) = match select {
+            OneSelect::Values(rows) => return self.visit(rows.iter().flatten()).map(|()| None),
+            OneSelect::Select { columns, from, where_clause, group_by, having, .. } => {
+                self.begin_select(columns);
+                self.add_clauses(from.as_ref(), *where_clause)?;
+                (*columns, group_by.unwrap_or_default(), *having)
+            }
+        };
+        self.visit(groups.iter().chain(having))?;
+        let mut result = None;
+        for column in columns {
+            match column {
+                ResultColumn::Expr(value, _) => result = self.term(value, &mut Uses::default())?,
+                _ => self.read_all(),
+            }
+        }
+        Ok(result.filter(|term| {
+            let is_grouped = !groups.is_empty() || having.is_some();
+            columns.len() == 1
+                && self.scope.scans.contains(&term.scan)
+                && !self.scans[term.scan].is_optional
+                && (!is_grouped || groups.iter().any(|group| group.to_string() == term.sql))
+        }))
+    }
+
+    pub fn begin_select(&mut self, columns: &[ResultColumn<'_>]) {
+        self.selects += 1;
+        for column in columns {
+            if let ResultColumn::Expr(_, alias) = column {
+                self.scope.result_names.extend(alias_of(alias).map(|name| name_of(name.0)));
+            }
+        }
+    }
+
+    pub fn visit<'e>(&mut self, values: impl IntoIterator<Item = &'e Expr<'e>>) -> Result<(), Reason> {
+        values.into_iter().try_for_each(|value| self.walk(value, &mut Uses::default()))
+    }
+
+    /// Returns the column that an expression consists of, without counting it as read.
+    pub fn column(&self, value: &Expr<'_>) -> Option<Term> {
+        term_of(value, &self.resolve(value)?)
+    }
+
+    /// Visits a part of an expression, and adds what it refers to to `all`.
+    fn term(&mut self, value: &Expr<'_>, all: &mut Uses) -> Result<Option<Term>, Reason> {
+        let mut uses = Uses::default();
+        self.walk(value, &mut uses)?;
+        let term = term_of(value, &uses);
+        all.columns.append(&mut uses.columns);
+        all.is_opaque |= uses.is_opaque;
+        Ok(term)
+    }
+
+    /// Returns `None` if the expression is not a name.
+    fn resolve(&self, value: &Expr<'_>) -> Option<Uses> {
+        let (table, name) = match value {
+            Expr::Id(Id(name)) | Expr::Name(Name(name)) => (None, name_of(name)),
+            Expr::Qualified(table, name) | Expr::DoublyQualified(_, table, name) => {
+                (Some(name_of(table.0)), name_of(name.0))
+            }
+            _ => return None,
+        };
+        let is_meant = |alias: &String| table.as_ref().is_none_or(|table| table == alias);
+        let mut uses = Uses { columns: Vec::new(), is_opaque: matches!(value, Expr::DoublyQualified(..)) };
+        for scope in [&self.scope].into_iter().chain(self.outer.iter().rev()) {
+            let scans = scope.scans.iter().filter(|n| is_meant(&self.scans[**n].alias));
+            uses.columns
+                .extend(scans.filter_map(|n| Some((*n, name.clone(), self.scans[*n].table.column(&name)?.clone()))));
+            if !uses.columns.is_empty() {
+                uses.is_opaque |= table.is_none() && scope.merges_columns;
+                return Some(uses);
+            }
+            uses.is_opaque |=
+                scope.derived.iter().any(is_meant) || (table.is_none() && scope.result_names.contains(&name));
+        }
+        uses.is_opaque |= !["true", "false"].contains(&name.as_str());
+        Some(uses)
+    }
+
+    fn walk(&mut self, value: &Expr<'_>, uses: &mut Uses) -> Result<(), Reason> {
+        if let Some(mut found) = self.resolve(value) {
+            found.columns.iter().for_each(|(scan, _, column)| self.scans[*scan].reads.extend([column.name.clone()]));
+            uses.columns.append(&mut found.columns);
+            uses.is_opaque |= found.is_opaque;
+            return Ok(());
+        }
+        let operands: Vec<&Expr<'_>> = match value {
+            Expr::Literal(_) => Vec::new(),
+            Expr::Cast { expr, .. } | Expr::Collate(expr, _) | Expr::Unary(_, expr) => vec![expr],
+            Expr::IsNull(operand) | Expr::NotNull(operand) => vec![operand],
+            Expr::Binary(left, _, right) => vec![left, right],
+            Expr::Between { lhs, start, end, .. } => vec![lhs, start, end],
+            Expr::Like { lhs, rhs, escape, .. } => [*lhs, rhs].into_iter().chain(*escape).collect(),
+            Expr::InList { lhs, rhs, .. } => rhs.unwrap_or_default().iter().chain([*lhs]).collect(),
+            Expr::Parenthesized(values) => values.iter().collect(),
+            Expr::Case { base, when_then_pairs, else_expr } => {
+                when_then_pairs.iter().flat_map(|(when, then)| [when, then]).chain(*base).chain(*else_expr).collect()
+            }
+            Expr::InSelect { lhs, rhs, .. } => return self.membership(lhs, rhs, false, uses),
+            Expr::Exists(select) | Expr::Subquery(select) => {
+                uses.is_opaque = true;
+                return self.subquery(select).map(drop);
+            }
+            Expr::FunctionCall { .. } | Expr::FunctionCallStar { .. } => return self.call(value, uses),
+            _ => return Err(UNKNOWN_FORM),
+        };
+        operands.into_iter().try_for_each(|operand| self.walk(operand, uses))
+    }
+
+    fn call(&mut self, call: &Expr<'_>, uses: &mut Uses) -> Result<(), Reason> {
+        let (name, arguments, order, tail) = match call {
+            Expr::FunctionCall { name, args, order_by, filter_over, .. } => {
+                (name_of(name.0), args.unwrap_or_default(), order_by.as_ref(), filter_over.as_ref())
+            }
+            Expr::FunctionCallStar { name, filter_over } => (name_of(name.0), &[][..], None, filter_over.as_ref()),
+            _ => return Err(UNKNOWN_FORM),
+        };
+        let (first, filter) = (uses.columns.len(), tail.and_then(|tail| tail.filter_clause));
+        let order = order.into_iter().flat_map(|FunctionCallOrder::SortList(columns)| *columns).map(|key| &key.expr);
+        arguments.iter().chain(filter).chain(order).try_for_each(|operand| self.walk(operand, uses))?;
+        let query = "SELECT count(*) FROM pragma_function_list WHERE name = ? AND type != 's' AND narg IN (?, -1)";
+        let is_aggregate = self.db.query_row(query, (&name, arguments.len() as i64), |row| row.get(0)).unwrap_or(true);
+        // An aggregate of nothing but outer columns belongs to the outer query.
+        let own = &uses.columns[first..];
+        let is_outer = !own.is_empty() && own.iter().all(|(scan, ..)| !self.scope.scans.contains(scan));
+        if (is_aggregate && is_outer) || tail.is_some_and(|tail| tail.over_clause.is_some()) {
+            return Err(COMBINES_ROWS);
+        } else if is_random(&name) && !self.outer.is_empty() {
+            return Err(USES_RANDOM);
+        }
+        self.scope.has_aggregate |= is_aggregate;
+        self.has_random |= is_random(&name);
+        uses.is_opaque |= is_aggregate || is_random(&name);
+        Ok(())
+    }
+}
+
+fn term_of(value: &Expr<'_>, uses: &Uses) -> Option<Term> {
+    let scan = uses.columns.first()?.0;
+    (!uses.is_opaque && uses.columns.iter().all(|(other, ..)| *other == scan)).then(|| Term {
+        scan,
+        sql: value.to_string(),
+        columns: uses.columns.iter().map(|(_, name, column)| (name.clone(), column.clone())).collect(),
+        is_column: matches!(value, Expr::Id(_) | Expr::Qualified(..)),
+    })
+}
+
+fn alias_of<'a>(alias: &'a Option<As<'a>>) -> Option<&'a Name<'a>> {
+    alias.as_ref().map(|(As::As(name) | As::Elided(name))| name)
+}

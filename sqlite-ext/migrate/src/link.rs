@@ -1,0 +1,73 @@
+//! Describes which rows of the source a script needs in order to migrate another row.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maniac_sqlite_format::quote_identifier;
+
+use crate::layout::Layout;
+
+/// The part of a table that a [`Selection`] considers.
+#[derive(Clone, Default, PartialEq)]
+pub enum Extent {
+    #[default]
+    All,
+    SmallestKey,
+    /// The row with the largest integer in this column.
+    Largest(String),
+}
+
+/// Some rows of a table of the source, in the terms of one of the script's statements.
+#[derive(Clone, Default, PartialEq)]
+pub struct Selection {
+    /// The table's name in the source, in lower case.
+    pub table: String,
+    /// The statement's name for the table.
+    pub alias: String,
+    /// The source's column for each name in `filters` and `values`.
+    pub columns: BTreeMap<String, String>,
+    pub extent: Extent,
+    /// The conditions that the rows satisfy.
+    pub filters: Vec<String>,
+    /// The expressions that a [`Link`] compares.
+    pub values: Vec<String>,
+}
+
+impl Selection {
+    pub fn of(table: &str, extent: Extent) -> Selection {
+        Selection { table: table.to_owned(), alias: table.to_owned(), extent, ..Selection::default() }
+    }
+
+    pub fn is_whole_table(&self) -> bool {
+        self.extent == Extent::All && self.filters.is_empty()
+    }
+
+    /// Returns the FROM and WHERE clauses. The key's columns have the names of [`key_names`].
+    pub fn clauses(&self, layout: &Layout) -> String {
+        let key = layout.key();
+        let keys = key.iter().enumerate().map(|(n, name)| format!("{name} AS maniac_key{n}"));
+        let renamed = self.columns.iter().map(|(to, from)| [from, to].map(|name| quote_identifier(name)).join(" AS "));
+        let limit = match &self.extent {
+            Extent::All => String::new(),
+            Extent::SmallestKey => format!("ORDER BY {} LIMIT 1", key.join(", ")),
+            Extent::Largest(id) => format!("ORDER BY {} DESC LIMIT 1", quote_identifier(id)),
+        };
+        let (columns, alias) = (Vec::from_iter(keys.chain(renamed)).join(", "), quote_identifier(&self.alias));
+        let filter = if self.filters.is_empty() { "1".to_owned() } else { self.filters.join(") AND (") };
+        format!("FROM (SELECT {columns} FROM {} {limit}) AS {alias} WHERE ({filter})", layout.quoted_name())
+    }
+}
+
+/// Returns the list of the key's columns in [`Selection::clauses`].
+pub fn key_names(layout: &Layout) -> String {
+    Vec::from_iter((0..layout.key().len()).map(|n| format!("maniac_key{n}"))).join(", ")
+}
+
+/// Each row of `from` needs the rows of `to` that have the same values. Without values, it needs
+/// them all.
+#[derive(PartialEq)]
+pub struct Link {
+    pub from: Selection,
+    pub to: Selection,
+    /// The columns of `to` that matter, or `None` if any may.
+    pub watched: Option<BTreeSet<String>>,
+}

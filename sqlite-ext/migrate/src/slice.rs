@@ -1,0 +1,202 @@
+//! Follows a plan's links through the source, from changed rows to the rows that are related.
+//!
+//! A slice is a set of rows that includes all rows that its rows need. The script's result on a
+//! slice is a part of its result on the whole source.
+
+use std::collections::BTreeMap;
+
+use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::sql_value;
+use rusqlite::{Connection, params_from_iter};
+
+use crate::changes::Changes;
+use crate::error::{MigrateError, Result};
+use crate::layout::{Key, counters, encoded, owned_values, record};
+use crate::link::{Link, Selection, key_names};
+use crate::plan::Plan;
+
+/// The most rows that links may add to a set, which bounds the memory of a round.
+const MAX_RELATED_ROWS: usize = 1_000_000;
+/// This is below SQLite's default limit of 32,766.
+const MAX_PARAMETERS: usize = 30_000;
+
+/// Keys of the source's rows, by lower-case table name. A snapshot need not have all of them.
+#[derive(Clone, Default)]
+pub struct RowSet<'p>(BTreeMap<&'p str, BTreeMap<Vec<u8>, Key>>);
+
+impl<'p> RowSet<'p> {
+    /// Returns true if the row is new.
+    pub fn insert(&mut self, table: &'p str, key: &Key) -> bool {
+        self.0.entry(table).or_default().insert(encoded(key), key.clone()).is_none()
+    }
+
+    /// Returns true if the row was in the set.
+    pub fn remove(&mut self, table: &str, key: &Key) -> bool {
+        self.0.get_mut(table).is_some_and(|keys| keys.remove(&encoded(key)).is_some())
+    }
+
+    pub fn keys(&self, table: &str) -> impl Iterator<Item = &Key> {
+        self.0.get(table).into_iter().flat_map(BTreeMap::values)
+    }
+
+    pub fn rows(&self) -> impl Iterator<Item = (&'p str, &Key)> {
+        self.0.iter().flat_map(|(table, keys)| keys.values().map(|key| (*table, key)))
+    }
+
+    pub fn count(&self) -> usize {
+        self.0.values().map(BTreeMap::len).sum()
+    }
+}
+
+impl<'p, 'k> Extend<(&'p str, &'k Key)> for RowSet<'p> {
+    fn extend<I: IntoIterator<Item = (&'p str, &'k Key)>>(&mut self, rows: I) {
+        for (table, key) in rows {
+            self.insert(table, key);
+        }
+    }
+}
+
+impl<'p, 'k> FromIterator<(&'p str, &'k Key)> for RowSet<'p> {
+    fn from_iter<I: IntoIterator<Item = (&'p str, &'k Key)>>(rows: I) -> RowSet<'p> {
+        let mut set = RowSet::default();
+        set.extend(rows);
+        set
+    }
+}
+
+/// Extends `rows` to a set that is a slice of each of the snapshots.
+pub fn slice<'p>(plan: &'p Plan, snapshots: &[&Connection], mut rows: RowSet<'p>) -> Result<RowSet<'p>> {
+    for db in snapshots {
+        plan.pinned.iter().try_for_each(|pinned| select(plan, db, pinned, "1", &[], &mut rows))?;
+    }
+    close(plan, snapshots, rows, |link| (&link.from, &link.to))
+}
+
+/// Returns the rows whose result may differ between two snapshots: the changed ones, and those
+/// that need a changed one.
+pub fn affected<'p>(plan: &'p Plan, snapshots: [&Connection; 2], changes: &Changes) -> Result<RowSet<'p>> {
+    let (mut changed, mut dependents) = (RowSet::default(), RowSet::default());
+    for (name, keys) in changes {
+        if let Some((name, _)) = plan.inputs.get_key_value(&name.to_ascii_lowercase()) {
+            changed.extend(keys.old.iter().chain(&keys.new).map(|key| (name.as_str(), key)));
+        }
+    }
+    for link in &plan.links {
+        let keys = relevant_changes(plan, link, snapshots, &changed)?;
+        let has_new_ids = has_new_ids(link, snapshots)?;
+        for db in snapshots {
+            follow(plan, db, (&link.to, &link.from), &keys, &mut dependents)?;
+            if has_new_ids {
+                select(plan, db, &link.from, "1", &[], &mut dependents)?;
+            }
+        }
+    }
+    changed.extend(close(plan, &snapshots, dependents, |link| (&link.to, &link.from))?.rows());
+    changed.0.retain(|table, _| plan.outputs.values().any(|output| output.sources.contains(*table)));
+    Ok(changed)
+}
+
+/// Returns the changed keys of the link's looked-up table, except where no watched column differs.
+fn relevant_changes<'k>(
+    plan: &Plan,
+    link: &'k Link,
+    [old, new]: [&Connection; 2],
+    changed: &'k RowSet<'_>,
+) -> Result<Vec<&'k Key>> {
+    let (layout, keys) = (&plan.inputs[&link.to.table], changed.keys(&link.to.table));
+    let Some(watched) = &link.watched else { return Ok(keys.collect()) };
+    let columns = [layout.key(), watched.iter().map(|name| quote_identifier(name)).collect()].concat().join(", ");
+    let sql = format!("SELECT {columns} FROM {} WHERE {}", layout.quoted_name(), layout.has_key());
+    let (mut old, mut new, mut relevant) = (old.prepare(&sql)?, new.prepare(&sql)?, Vec::new());
+    for key in keys {
+        relevant.extend((record(&mut old, key)? != record(&mut new, key)?).then_some(key));
+    }
+    Ok(relevant)
+}
+
+/// Returns true if the rows that the script inserts into the looked-up table may get other ids.
+/// An AUTOINCREMENT counter can advance without leaving a changed row.
+fn has_new_ids(link: &Link, [old, new]: [&Connection; 2]) -> Result<bool> {
+    let counter = |db| {
+        counters(db).map(|all| all.into_iter().flatten().find(|(name, _)| name.eq_ignore_ascii_case(&link.to.table)))
+    };
+    Ok(link.watched.is_none() && link.to.values.is_empty() && counter(old)? != counter(new)?)
+}
+
+/// Adds all rows that can be reached by following links in one direction.
+fn close<'p>(
+    plan: &'p Plan,
+    snapshots: &[&Connection],
+    mut rows: RowSet<'p>,
+    direction: fn(&Link) -> (&Selection, &Selection),
+) -> Result<RowSet<'p>> {
+    let is_linked = |table: &str| plan.links.iter().any(|link| direction(link).0.table == table);
+    let (mut newest, given) = (RowSet::from_iter(rows.rows().filter(|(table, _)| is_linked(table))), rows.count());
+    while newest.count() > 0 {
+        let mut found = RowSet::default();
+        for ends in plan.links.iter().map(direction) {
+            let keys = Vec::from_iter(newest.keys(&ends.0.table));
+            snapshots.iter().try_for_each(|db| follow(plan, db, ends, &keys, &mut found))?;
+            check_size(rows.count() - given, ends.1)?;
+        }
+        newest = found.rows().filter(|(table, key)| rows.insert(table, key)).collect();
+    }
+    Ok(rows)
+}
+
+/// Adds the rows of `end` that are linked to these rows of `start`. Without an index, each batch
+/// of keys costs one scan.
+fn follow<'p>(
+    plan: &Plan,
+    db: &Connection,
+    (start, end): (&Selection, &'p Selection),
+    keys: &[&Key],
+    found: &mut RowSet<'p>,
+) -> Result<()> {
+    let layout = &plan.inputs[&start.table];
+    let width = layout.key().len();
+    for keys in keys.chunks(MAX_PARAMETERS / width) {
+        let list = vec![vec!["?"; width].join(", "); keys.len()].join("), (");
+        let rows =
+            format!("{} AND ({}) IN (SELECT * FROM (VALUES ({list})))", start.clauses(layout), key_names(layout));
+        if !start.values.is_empty() {
+            let condition = format!("({}) IN (SELECT {} {rows})", end.values.join(", "), start.values.join(", "));
+            select(plan, db, end, &condition, keys, found)?;
+        } else if db.prepare(&format!("SELECT 1 {rows}"))?.exists(parameters(keys))? {
+            return select(plan, db, end, "1", &[], found);
+        }
+    }
+    Ok(())
+}
+
+fn select<'p>(
+    plan: &Plan,
+    db: &Connection,
+    selection: &'p Selection,
+    condition: &str,
+    keys: &[&Key],
+    found: &mut RowSet<'p>,
+) -> Result<()> {
+    let (layout, before) = (&plan.inputs[&selection.table], found.count());
+    let sql = format!("SELECT {} {} AND {condition}", key_names(layout), selection.clauses(layout));
+    for key in db.prepare(&sql)?.query_map(parameters(keys), |row| Ok(owned_values(row)))? {
+        found.insert(&selection.table, &key?);
+        check_size(found.count() - before, selection)?;
+    }
+    Ok(())
+}
+
+fn parameters(keys: &[&Key]) -> impl rusqlite::Params {
+    params_from_iter(keys.iter().copied().flatten().map(sql_value))
+}
+
+fn check_size(related: usize, selection: &Selection) -> Result<()> {
+    if related <= MAX_RELATED_ROWS {
+        return Ok(());
+    }
+    Err(MigrateError::Diverged(format!(
+        "the script's lookups relate the writes since the start to more than {MAX_RELATED_ROWS} rows of {} and other \
+         tables; start it again",
+        selection.table
+    )))
+}
