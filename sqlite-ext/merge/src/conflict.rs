@@ -47,6 +47,8 @@ pub enum Kind {
     Broken,
     /// A virtual table whose content can't be merged.
     VirtualTable,
+    /// A value that a trigger counts may be wrong.
+    Counter,
 }
 
 impl Kind {
@@ -61,6 +63,7 @@ impl Kind {
             Kind::Both => "both changed",
             Kind::Schema | Kind::Broken => "schema",
             Kind::VirtualTable => "virtual table",
+            Kind::Counter => "counter",
         }
     }
 }

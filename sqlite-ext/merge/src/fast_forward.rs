@@ -2,7 +2,7 @@
 
 use maniac_base::{PageNo, PageSource};
 use maniac_connection::has_same_pages;
-use maniac_history::difference_rows;
+use maniac_history::{difference_rows, schema_of};
 use maniac_sqlite_host::Branch;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{MergeBases, Snapshot};
@@ -13,6 +13,7 @@ use crate::apply::foreign_keys::Violations;
 use crate::error::Result;
 use crate::options::Options;
 use crate::outcome::Merged;
+use crate::rules::{Rule, Rules};
 
 /// A difference of at most this many pages is merged row by row. That takes no longer, and logs a
 /// changeset, which readers need not derive.
@@ -32,6 +33,13 @@ pub fn fast_forward(
     let base = &bases.newest;
     let has_one_base = bases.others.is_empty() && bases.pruned.is_empty();
     if !has_one_base || !options.renames.is_empty() || is_small(base, theirs)? || !is_unchanged(base, ours)? {
+        return Ok(None);
+    }
+    // A row merge keeps the rows of local tables, and reports the rules that do not fit.
+    let [here, there] = [Rules::read(ours)?, Rules::read(theirs)?];
+    if here.iter().chain(there.iter()).any(|(.., rule)| *rule == Rule::Local)
+        || there.misfits(&*schema_of(theirs)?).count() > 0
+    {
         return Ok(None);
     }
     // A row merge lists the rows that violate a foreign key.

@@ -12,11 +12,13 @@
 
 mod apply;
 mod conflict;
+mod counters;
 mod declare;
 mod error;
 mod fast_forward;
 mod key_filter;
 mod merge;
+mod number;
 mod options;
 mod outcome;
 mod planner;

@@ -2,7 +2,7 @@
 //!
 //! In each function, `db` has `branch` open as `main`, and has no open transaction.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use maniac_base::{PageSource, Version};
@@ -20,6 +20,7 @@ use crate::apply::plan::execute_plan;
 use crate::apply::savepoint::Savepoint;
 use crate::apply::{constraints, virtual_tables};
 use crate::conflict::{Conflict, Policy, Resolution};
+use crate::counters::Recounter;
 use crate::error::{MergeError, Result};
 use crate::fast_forward::fast_forward;
 use crate::options::{Options, Renumbers};
@@ -166,6 +167,7 @@ impl<'m> Sides<'m> {
             has_their_order: matches!(self.source, Source::Origin),
             renumber: self.constraints.as_ref(),
             rules: &self.rules(policy)?,
+            may_repeat: self.options.may_repeat,
             scope: self.options.scope.as_ref(),
         };
         let mut plan = merge_plan(&self.bases, &self.ours, &self.theirs, options)?;
@@ -222,10 +224,30 @@ impl RowMerge<'_> {
                     theirs_first.insert(table);
                     continue;
                 }
+                if !applied.rolled_back {
+                    self.recount(&plan, policy, applied)?;
+                }
+                applied.conflicts.extend(plan.superseded.into_iter().filter(|_| !applied.rolled_back));
                 trial.keep()?;
             }
             return Ok(plan.source_changed);
         }
+    }
+
+    /// Corrects the values that triggers count, once all rows are in place.
+    fn recount(&self, plan: &MergePlan, policy: Policy, applied: &mut Applied) -> Result<()> {
+        let Sides { bases, ours, theirs, .. } = &self.sides;
+        let ids: HashMap<_, _> = plan.renumbered.iter().map(|row| ((1, &row.table[..], row.old), row.new)).collect();
+        let recounter = Recounter {
+            db: self.db,
+            open: &|state| to_snapshot([&bases.newest, ours, theirs][state]).ok(),
+            merged_id: &|state, table, id| ids.get(&(state, table, id)).map_or(id, |new| *new),
+            policy,
+        };
+        let doubtful = recounter.run(&plan.counted.recounts, &applied.conflicts)?;
+        applied.rolled_back |= doubtful.iter().any(Conflict::is_unresolved);
+        applied.conflicts.extend(doubtful);
+        Ok(())
     }
 
     /// Tries both policies after a refusal, and returns those that succeed. The conflicts that only

@@ -27,6 +27,8 @@ pub struct Options {
     pub(crate) renames: Vec<Rename>,
     /// True if a revert may undo a version that stands for several transactions.
     pub(crate) allows_several: bool,
+    /// True if the source may have some of our own changes, as after a restore.
+    pub(crate) may_repeat: bool,
     /// Present for a repair.
     pub(crate) scope: Option<Scope>,
 }
@@ -66,6 +68,7 @@ impl Options {
             is_dry_run,
             renames: Vec::new(),
             allows_several,
+            may_repeat: false,
             scope: None,
         })
     }

@@ -21,11 +21,12 @@ const MAX_ATTEMPTS: usize = 5;
 /// `Sync` if the fetch fails, or an error of [`merge`](crate::merge()).
 pub fn pull(db: &Connection, main: &Branch, origin: &Origin<'_>, options: &Options) -> Result<Merged> {
     let tracking = origin.fetch().map_err(MergeError::Sync)?;
+    let may_repeat = origin.has_commits_of_copy().map_err(MergeError::Sync)?;
     let renumbers = match options.renumbers {
-        Renumbers::Declared if origin.has_commits_of_copy().map_err(MergeError::Sync)? => Renumbers::Nothing,
+        Renumbers::Declared if may_repeat => Renumbers::Nothing,
         asked => asked,
     };
-    let options = Options { renumbers, ..options.clone() };
+    let options = Options { renumbers, may_repeat, ..options.clone() };
     let merged = merge_fetched(db, main, &tracking, &options, origin.should_continue)?;
     if !options.is_dry_run && !merged.applied.rolled_back {
         origin.finish_pull().map_err(MergeError::Sync)?;

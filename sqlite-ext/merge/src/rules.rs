@@ -6,7 +6,7 @@ use std::fmt;
 
 use maniac_diff::{list_table, match_tables};
 use maniac_history::{HistoryError, Pieces, schema_of};
-use maniac_sqlite_format::{Affinity, Generated, Schema, Table, TokenKind, tokens};
+use maniac_sqlite_format::{Affinity, Generated, Schema, Table, TableKind, TokenKind, tokens};
 use maniac_store::Snapshot;
 
 use crate::conflict::Policy;
@@ -111,9 +111,15 @@ impl Rules {
     /// # Errors
     /// `BadRule` for a rule that this release does not know, or `Host`.
     pub fn read(snapshot: &Snapshot) -> Result<Rules> {
+        let (rules, unknown) = Rules::parse(snapshot)?;
+        unknown.map_or(Ok(rules), Err)
+    }
+
+    /// Returns the known rules, and the error for an unknown one.
+    fn parse(snapshot: &Snapshot) -> Result<(Rules, Option<MergeError>)> {
         let schema = schema_of(snapshot)?;
         if schema.table(RULES_TABLE).is_none() {
-            return Ok(Rules::default());
+            return Ok(Default::default());
         }
         let (pairs, mut rows) = (match_tables(&Schema::default(), &schema), Vec::new());
         for pair in pairs.iter().filter(|pair| pair.new.as_ref().is_some_and(|table| table.name == RULES_TABLE)) {
@@ -126,20 +132,26 @@ impl Rules {
                 })?;
             }
         }
-        let entry = |[table, column, _, text]: [String; 4]| {
-            let rule = Rule::parse(&text).map_err(|reason| bad_rule(&table, &column, reason))?;
-            Ok(((table.to_ascii_lowercase(), column.to_ascii_lowercase(), rule.kind()), rule))
-        };
-        rows.into_iter().map(entry).collect::<Result<_>>().map(Rules)
+        let (mut rules, mut unknown) = (BTreeMap::new(), None);
+        for [table, column, _, text] in rows {
+            match Rule::parse(&text) {
+                Ok(rule) => {
+                    drop(rules.insert((table.to_ascii_lowercase(), column.to_ascii_lowercase(), rule.kind()), rule))
+                }
+                Err(reason) => unknown = Some(bad_rule(&table, &column, reason)),
+            }
+        }
+        Ok((Rules(rules), unknown))
+    }
+
+    /// Like [`Rules::read`], but skips unknown rules, which a later version may have removed.
+    pub(crate) fn known(snapshot: &Snapshot) -> Result<Rules> {
+        Rules::parse(snapshot).map(|(rules, _)| rules)
     }
 
     /// Returns the rules that hold after a merge, which are also those that the merge follows.
     pub(crate) fn merged(base: &Snapshot, ours: &Snapshot, theirs: &Snapshot, policy: Policy) -> Result<Rules> {
-        // Both sides may have removed an invalid rule.
-        let Rules(base) = match Rules::read(base) {
-            Err(MergeError::BadRule { .. }) => Rules::default(),
-            base => base?,
-        };
+        let Rules(base) = Rules::known(base)?;
         let (Rules(ours), Rules(theirs)) = (Rules::read(ours)?, Rules::read(theirs)?);
         let entries = ours.keys().chain(theirs.keys()).filter_map(|key| {
             let [before, here, there] = [&base, &ours, &theirs].map(|side| side.get(key));
@@ -164,6 +176,28 @@ impl Rules {
         self.get(table, column, VALUES).or_else(|| self.get(table, "", VALUES))
     }
 
+    /// Returns the rule that is declared for the column itself.
+    pub fn own(&self, table: &str, column: &str) -> Option<&Rule> {
+        self.get(table, column, VALUES)
+    }
+
+    /// Returns the rules that do not fit a schema, as [`Rules::iter`] does, each with the reason.
+    pub fn misfits(&self, schema: &Schema) -> impl Iterator<Item = ((&str, &str, &Rule), String)> {
+        self.iter().filter_map(|entry @ (table, column, rule)| {
+            let reason = match schema.table(table) {
+                None => Some(format!("there is no table {table}")),
+                Some(found) if found.kind != TableKind::Ordinary => Some(format!("{table} is not an ordinary table")),
+                Some(_) if *rule == Rule::Local => {
+                    let mut shared = schema.tables.iter().filter(|other| !self.is_local(&other.name));
+                    let user = shared.find(|other| depends_on(other, table));
+                    user.map(|user| format!("{} is not local, but refers to its rows", user.name))
+                }
+                Some(found) => rule.check(found, column).err(),
+            };
+            Some((entry, reason?))
+        })
+    }
+
     /// Returns each rule with its table and its column.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str, &Rule)> {
         self.0.iter().map(|((table, column, _), rule)| (table.as_str(), column.as_str(), rule))
@@ -172,6 +206,15 @@ impl Rules {
     fn get(&self, table: &str, column: &str, kind: &'static str) -> Option<&Rule> {
         self.0.get(&(table.to_ascii_lowercase(), column.to_ascii_lowercase(), kind))
     }
+}
+
+/// Returns true if `table` has a foreign key to `other`, or is a full-text index of it.
+fn depends_on(table: &Table, other: &str) -> bool {
+    let is_virtual = matches!(table.kind, TableKind::Virtual { .. });
+    tokens(&table.sql).unwrap_or_default().windows(3).any(|words| {
+        (words[1].is("references") || is_virtual && words[0].is("content") && words[1].is_sign("="))
+            && words[2].unquoted().eq_ignore_ascii_case(other)
+    })
 }
 
 /// Returns the error for a stored rule that cannot be followed.

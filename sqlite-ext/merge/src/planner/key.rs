@@ -23,7 +23,8 @@ fn collation_of(table: &Table, position: u8) -> &Collation {
     if twice { &Collation::Binary } else { &part.collation }
 }
 
-fn normalize<'v>(value: Value<'v>, collation: &Collation) -> Value<'v> {
+/// Returns a value that compares bytewise as `value` does under the collation.
+pub fn normalize<'v>(value: Value<'v>, collation: &Collation) -> Value<'v> {
     match (value, collation) {
         (Value::Text(text), Collation::NoCase) => Value::Text(text.to_ascii_lowercase().into()),
         (Value::Text(text), Collation::Rtrim) => {

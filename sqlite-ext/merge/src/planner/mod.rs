@@ -15,8 +15,8 @@
 //! - `schema` merges indexes, views and triggers, and generates the statements.
 //! - `renumbering` gives our rows new ids where both sides inserted under one automatic id.
 //! - `moves` finds keyless rows whose rowids differ from the ancestor's.
-//! - `rows` converts T to the merged layouts of `shape`. A row that O and T change differently is
-//!   a conflict.
+//! - `rows` converts T to the merged layouts of `shape`. `values` merges a row that both change.
+//! - `ruled_tables` leaves out the rows of local tables.
 
 mod bases;
 mod columns;
@@ -32,12 +32,14 @@ mod renumbering;
 mod reused_keys;
 mod rowids;
 mod rows;
+mod ruled_tables;
 mod scan;
 mod schema;
 mod scope;
 mod settings;
 mod shape;
 mod tables;
+mod values;
 mod virtual_tables;
 mod written_columns;
 
@@ -57,12 +59,14 @@ pub use self::renames::Rename;
 use self::renumbering::Renumbering;
 pub use self::renumbering::{Constraints, Reference};
 pub use self::rowids::{PreferredRowid, Rowids};
+use self::ruled_tables::LocalTables;
 pub use self::schema::in_main;
 pub use self::scope::Scope;
 use self::tables::{Edited, edited};
 pub use self::virtual_tables::{ShadowChanges, Translated, content_query, translate};
 use self::written_columns::WrittenColumns;
 use crate::conflict::Policy;
+use crate::counters::Counters;
 use crate::error::MergeError;
 use crate::rules::Rules;
 use crate::spool::Spool;
@@ -83,6 +87,8 @@ pub struct MergeOptions<'o> {
     pub renumber: Option<&'o Constraints>,
     /// The declared rules. A revert or a repair has none.
     pub rules: &'o Rules,
+    /// True if their changes may include ours, as after a restore, so that a sum could count twice.
+    pub may_repeat: bool,
     /// Present for a repair.
     pub scope: Option<&'o Scope>,
 }
@@ -112,7 +118,9 @@ fn plan_from(
     base: &Snapshot,
     ours: &Snapshot,
     theirs: &Snapshot,
-    MergeOptions { policy, renames, theirs_first, has_their_order, renumber, rules, scope }: MergeOptions<'_>,
+    MergeOptions { policy, renames, theirs_first, has_their_order, renumber, rules, may_repeat, scope }: MergeOptions<
+        '_,
+    >,
 ) -> Result<MergePlan, MergeError> {
     let changes = if scope.is_some() { scan::recent_changes } else { scan::changes };
     let (mut their_changes, mut has_schema_changes) = changes(base, theirs)?;
@@ -139,6 +147,11 @@ fn plan_from(
     if let Some(Rename { from, to }) = renames.iter().find(|rename| !is_used(rename)).cloned() {
         return Err(MergeError::BadRename { from, to });
     }
+    let mut lineages = lineages::lineages(&schemas.base, our_tables, their_tables);
+    let local = match scope {
+        None => LocalTables::separate(rules, &lineages, [base, ours, theirs], [&mut our_changes, &mut their_changes])?,
+        Some(_) => LocalTables::default(),
+    };
     let (there, mut contested) = (edited(&their_changes, &schemas.theirs), Vec::new());
     if let Some(scope) = scope {
         plan.increments = scope.take_increments(&schemas, &mut their_changes)?;
@@ -156,10 +169,9 @@ fn plan_from(
     let edited = Edited {
         columns_here: WrittenColumns::read(&our_changes, &schemas.ours)?,
         columns_there: WrittenColumns::read(&their_changes, &schemas.theirs)?,
-        here: edited(&our_changes, &schemas.ours),
+        here: &edited(&our_changes, &schemas.ours) | &local.filled,
         there,
     };
-    let mut lineages = lineages::lineages(&schemas.base, our_tables, their_tables);
     let mut decisions = tables::decide(
         &lineages,
         &edited,
@@ -168,6 +180,12 @@ fn plan_from(
         encoding(ours)?,
         &mut plan.schema_conflicts,
     );
+    local.protect(&lineages, &mut decisions, &mut plan);
+    if scope.is_none() {
+        plan.counted =
+            Counters::find([&schemas.base, &schemas.ours, &schemas.theirs], [&edited.here, &edited.there], rules);
+        plan.counted.recounts.iter_mut().for_each(|recount| recount.adds &= !may_repeat);
+    }
     for (lineage, _) in lineages.iter().zip(&decisions).filter(|(_, decision)| !decision.resolved) {
         let (Some(table), Some(here), Some(there)) = (&lineage.base, &lineage.ours, &lineage.theirs) else { continue };
         let here =
@@ -274,6 +292,8 @@ fn plan_from(
         replaced: &replaced,
         renumber,
         is_revert,
+        rules: scope.is_none().then_some(rules),
+        may_repeat,
     };
     rows::plan(&sides, &mut plan)?;
     if scope.is_none() {
@@ -286,6 +306,7 @@ fn plan_from(
         plan.overwritten.extend(overwritten.map(|ours| ours.table.name.clone()));
     }
     plan.rules = rules.clone();
+    ruled_tables::check_rules(&mut plan, ours, policy)?;
     let rowids = |snapshot, side: fn(&Lineage) -> Option<&SideTable>| {
         let pairs = lineages.iter().zip(&decisions);
         let tables =

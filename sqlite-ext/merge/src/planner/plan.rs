@@ -5,6 +5,7 @@ use maniac_sqlite_format::{Schema, quote_identifier};
 
 use super::rowids::Rowids;
 use crate::conflict::Conflict;
+use crate::counters::Counters;
 use crate::rules::Rules;
 use crate::search::index::SearchIndex;
 use crate::spool::Spool;
@@ -52,6 +53,10 @@ pub struct MergePlan {
     pub appended_replayed: Spool,
     /// The row conflicts, for reporting.
     pub conflicts: Vec<Conflict>,
+    /// The values that have lost to newer ones by a rule. They are listed, but need no policy.
+    pub superseded: Vec<Conflict>,
+    /// The values that triggers count.
+    pub counted: Counters,
     /// The conflicts in which both sides inserted the same key.
     pub collisions: Vec<KeyCollision>,
     /// Tables whose merged definition is not the preferred side's, so that its constraints may

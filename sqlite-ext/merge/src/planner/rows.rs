@@ -13,10 +13,13 @@ use super::plan::{KeyCollision, MergePlan};
 use super::renumbering::Constraints;
 use super::shape::{ChangeWriter, Shape, Step, bytes, take};
 use super::tables::{Decision, RowsFrom, is_virtual};
+use super::values::{Context, MergedValues, ValueRules};
 use super::virtual_tables::Replacements;
-use crate::conflict::{Conflict, Kind};
+use crate::conflict::{Conflict, Kind, Resolution};
+use crate::counters::Counters;
 use crate::error::Result;
 use crate::key_filter::KeyFilter;
+use crate::rules::Rules;
 use crate::spool::{Spool, each};
 
 pub struct Sides<'m> {
@@ -31,6 +34,9 @@ pub struct Sides<'m> {
     /// Present if rows that collide under an id are both kept.
     pub renumber: Option<&'m Constraints>,
     pub is_revert: bool,
+    /// `None` for a revert or a repair, whose policy decides whole rows.
+    pub rules: Option<&'m Rules>,
+    pub may_repeat: bool,
 }
 
 /// Identifies a row by its normalized key in the merged table.
@@ -59,6 +65,8 @@ pub fn plan(sides: &Sides<'_>, plan: &mut MergePlan) -> Result<()> {
 struct Rows<'m> {
     sides: &'m Sides<'m>,
     shapes: HashMap<Part, Shape>,
+    /// The rules of the tables in which both sides have changed a row.
+    values: HashMap<Part, ValueRules<'m>>,
     ours_by_name: HashMap<String, usize>,
     theirs_by_name: HashMap<String, usize>,
 }
@@ -69,6 +77,7 @@ struct MergedRows {
     conflicting: ChangeWriter,
     appended: ChangeWriter,
     conflicts: Vec<Conflict>,
+    superseded: Vec<Conflict>,
     collisions: Vec<KeyCollision>,
     /// The keys of rows that both sides added.
     added_twice: HashSet<Vec<u8>>,
@@ -77,8 +86,8 @@ struct MergedRows {
 impl MergedRows {
     fn beside(spool: &Spool) -> MergedRows {
         let [changes, conflicting, appended] = std::array::from_fn(|_| ChangeWriter(spool.sibling()));
-        let (conflicts, collisions, added_twice) = Default::default();
-        MergedRows { changes, conflicting, appended, conflicts, collisions, added_twice }
+        let (conflicts, superseded, collisions, added_twice) = Default::default();
+        MergedRows { changes, conflicting, appended, conflicts, superseded, collisions, added_twice }
     }
 
     /// Returns true if two full-text documents that the sides inserted under one rowid are the same
@@ -91,8 +100,13 @@ impl MergedRows {
 
 impl<'m> Rows<'m> {
     fn new(sides: &'m Sides<'m>) -> Rows<'m> {
-        let mut rows =
-            Rows { sides, shapes: HashMap::new(), ours_by_name: HashMap::new(), theirs_by_name: HashMap::new() };
+        let mut rows = Rows {
+            sides,
+            shapes: HashMap::new(),
+            values: HashMap::new(),
+            ours_by_name: HashMap::new(),
+            theirs_by_name: HashMap::new(),
+        };
         for (n, (lineage, decision)) in sides.lineages.iter().zip(sides.decisions).enumerate() {
             let Some(merged) = &decision.merged else { continue };
             let table = &merged.table;
@@ -157,7 +171,7 @@ impl<'m> Rows<'m> {
         self.sides.lineages.iter().zip(self.sides.decisions).filter_map(report)
     }
 
-    fn plan(&self, plan: &mut MergePlan) -> Result<()> {
+    fn plan(mut self, plan: &mut MergePlan) -> Result<()> {
         let (contended, mut ours) = (self.contended()?, Keyed::new());
         each(&contended, |header, change| {
             let Some((part, shape)) = self.part(&self.ours_by_name, &header) else { return };
@@ -192,6 +206,7 @@ impl<'m> Rows<'m> {
                 output.added_twice.insert(row.1);
             }
         }
+        self.values = self.value_rules([&ours, &twice], &mut plan.counted);
         self.sides.whole.for_each(&mut |header, change| {
             let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else { return };
             if self.rows_from(part).is_whole() {
@@ -225,8 +240,60 @@ impl<'m> Rows<'m> {
         plan.appended = output.appended.0;
         plan.appended_replayed = replayed.appended.0;
         plan.conflicts = output.conflicts;
+        plan.superseded = output.superseded;
         plan.collisions = output.collisions;
         Ok(())
+    }
+
+    /// Tells the counters which rows both sides have changed, and returns the rules for those rows.
+    fn value_rules(&self, changes: [&Keyed<'_>; 2], counters: &mut Counters) -> HashMap<Part, ValueRules<'m>> {
+        let Sides { rules: Some(rules), may_repeat, decisions, lineages, .. } = *self.sides else {
+            return HashMap::new();
+        };
+        let mut tables = HashMap::new();
+        for key @ (part, _) in changes[1].keys() {
+            let (Some(merged), shape) = (&decisions[part.0].merged, &self.shapes[part]) else { continue };
+            tables.extend(shape.merges_by_column.then_some((*part, merged)));
+            if !counters.recounts.is_empty() {
+                let updated =
+                    [(0, &shape.ours), (1, &shape.theirs)].map(|(n, side)| shape.updated(side, &changes[n][key]));
+                counters.recounts.iter_mut().for_each(|recount| recount.note_shared_row(&merged.table.name, &updated));
+            }
+        }
+        let context = Context { rules, counters, may_repeat };
+        let of = |part: Part, merged| ValueRules::new(merged, &lineages[part.0], self.shapes[&part].by_rowid, &context);
+        tables.into_iter().map(|(part, merged)| (part, of(part, merged))).collect()
+    }
+
+    /// Writes a row that was merged by column. `current` is our row.
+    fn write_merged(
+        &self,
+        (part, shape): (Part, &Shape),
+        theirs: &[(TableHeader<'_>, Change<'_>)],
+        current: &[Field<'_>],
+        merged: &MergedValues,
+        output: &mut MergedRows,
+    ) {
+        let [kept, taken] = merged.rows();
+        output.changes.update(shape, current, &kept);
+        output.conflicting.update(shape, &kept, &taken);
+        let conflict = |fields: &[usize], reason| {
+            let shown = |n| if shape.key[n] != 0 || fields.contains(&n) { current[n] } else { Field::UNDEFINED };
+            let ours = self.our_values(part, shape, Op::Update, &bytes(&Vec::from_iter((0..current.len()).map(shown))));
+            Conflict { reason, ..Conflict::of_change(Kind::Both, self.describe(theirs), ours) }
+        };
+        if !merged.conflicting.is_empty() {
+            output.conflicts.push(conflict(&merged.conflicting, merged.reason.clone()));
+        }
+        for resolution in [Resolution::Replaced, Resolution::Omitted] {
+            let fields =
+                Vec::from_iter(merged.superseded.iter().filter(|(_, lost)| *lost == resolution).map(|(n, _)| *n));
+            if !fields.is_empty() {
+                output
+                    .superseded
+                    .push(Conflict { resolution, ..conflict(&fields, Some("the newer value wins".into())) });
+            }
+        }
     }
 
     /// Merges a row that both sides changed, in a table that is refilled with their rows. The roles
@@ -250,6 +317,7 @@ impl<'m> Rows<'m> {
             return take(shape, &shape.ours, deletion, &mut replayed.changes);
         }
         output.conflicts.append(&mut report.conflicts);
+        output.superseded.append(&mut report.superseded);
         output.collisions.append(&mut report.collisions);
         self.both(part, &shape.swapped(), ours, theirs, replayed);
     }
@@ -275,6 +343,10 @@ impl<'m> Rows<'m> {
         let here = match (their_old, their_new, our_old, our_new) {
             (Some(_), None, Some(_), None) => return,
             (None, Some(new), None, Some(here)) => {
+                if let Some(merged) = self.values.get(&part).and_then(|rules| rules.merge_inserts(shape, &here, &new)) {
+                    output.collisions.extend(merged.conflicting.first().map(|_| collision(&ours[0].0, &theirs[0])));
+                    return self.write_merged((part, shape), theirs, &here, &merged, output);
+                }
                 let keeps_both = |constraints: &Constraints| constraints.keeps_equal_rows(&self.sides.lineages[part.0]);
                 if here == new && !(shape.by_rowid && self.sides.renumber.is_some_and(keeps_both)) {
                     return;
@@ -297,6 +369,10 @@ impl<'m> Rows<'m> {
                 // one.
                 let is_respelled =
                     |n: usize| shape.key[n] != 0 && (their_new[n].is_defined() || our_new[n].is_defined());
+                if let Some(rules) = self.values.get(&part).filter(|_| !(0..old.len()).any(is_respelled)) {
+                    let merged = rules.merge(Some(&before), &our_new, &their_new);
+                    return self.write_merged((part, shape), theirs, &old, &merged, output);
+                }
                 let conflicting = match shape.merges_by_column && !(0..old.len()).any(is_respelled) {
                     true => (0..old.len()).any(disagree),
                     false => touched(&their_new) && touched(&our_new),

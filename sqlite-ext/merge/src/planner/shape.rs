@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use maniac_changeset::{Change, Field, NULL_KEY_PREFIX, Op, Record, TableHeader, push_value};
-use maniac_sqlite_format::{KeyForm, Table};
+use maniac_sqlite_format::{Generated, KeyForm, Table};
 
 use super::columns::MergedTable;
 use super::key::normalized_key;
@@ -93,6 +93,17 @@ impl Shape {
     pub fn key_of(&self, sources: &[Option<usize>], change: &Change<'_>) -> Vec<u8> {
         let table = (!self.null_key).then_some(&*self.table);
         normalized_key(&self.header(), &self.fields(sources, change.keyed()), table)
+    }
+
+    /// Returns the lower-case names of the columns that a side has updated in one row, with all
+    /// generated ones. Returns `None` if the side has inserted or deleted the row.
+    pub fn updated(&self, side: &[Option<usize>], changes: &[(TableHeader<'_>, Change<'_>)]) -> Option<Vec<String>> {
+        let new = self.step(side, changes).filter(|step| step.old.is_some())?.new?;
+        let mut fields = new[usize::from(self.by_rowid)..].iter();
+        let columns = self.table.columns.iter();
+        let updated =
+            columns.filter(|column| column.generated != Generated::No || fields.next().is_some_and(Field::is_defined));
+        Some(updated.map(|column| column.name.to_ascii_lowercase()).collect())
     }
 
     /// Returns a side's row before and after its changes, or `None` if they concern several rows.
