@@ -18,6 +18,21 @@ fn a_background_sync_keeps_what_lost() {
 }
 
 #[test]
+fn rules_decide_columns() {
+    run_cases("merge_rules.py", &["columns", "inserts", "stale_rules"]);
+}
+
+#[test]
+fn a_counter_is_right_or_a_conflict() {
+    run_cases("merge_rules.py", &["counters", "random_counters"]);
+}
+
+#[test]
+fn local_rows_stay_in_their_clone() {
+    run_cases("merge_rules.py", &["local_tables", "local_definitions"]);
+}
+
+#[test]
 fn random_devices_converge() {
     run_cases("clones.py", &["simulation"]);
 }

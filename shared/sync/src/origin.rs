@@ -210,41 +210,33 @@ impl<'a> Origin<'a> {
         Ok(header.position)
     }
 
-    /// Fetches, and then creates the next commit from the head of `main`. Returns false if there
-    /// was nothing to push.
+    /// Creates the commit that follows `tracking`, with the pages of `main`. That snapshot must
+    /// include all changes of the tracking branch.
     ///
     /// # Errors
     /// `PullFirst`, or an error of [`Origin::fetch`]. After `Remote`, the commit may exist; the
     /// next fetch recognizes it.
-    pub fn push(&self) -> Result<bool> {
-        let tracking = self.fetch()?;
-        let (_, main) = self.store.newest_snapshot(BranchId::MAIN)?;
-        let divergence = tracking.divergence(&main)?;
-        if !divergence.has_outgoing {
-            return Ok(false);
-        } else if divergence.has_incoming {
-            return Err(self.pull_first());
-        }
+    pub fn push(&self, tracking: &Tracking, main: &Snapshot) -> Result<()> {
         let position = Position {
             sequence: tracking.commits() + 1,
             id: self.id_prefix() << 32 | u64::from(random(&self.store)? as u32),
         };
-        self.store.refs().create_tag(&tag_name(position), BranchId::MAIN, Some(VersionRef::Version(main.version())))?;
+        self.store.refs().create_tag(&tag_name(position), main.branch(), Some(VersionRef::Version(main.version())))?;
         let (bucket, before) = (&self.objects.location.bucket, self.objects.bytes.get());
-        let mut header = self.objects.header(&main, position, tracking.position.id);
+        let mut header = self.objects.header(main, position, tracking.position.id);
         let base = (tracking.commits() > 0).then_some(&tracking.snapshot);
-        let object = self.objects.upload_parts(base, &main, &mut header)?;
+        let object = self.objects.upload_parts(base, main, &mut header)?;
         if bucket.swap(&commit_name(position.sequence), &ObjectVersion::ABSENT, object, self.should_continue)?.is_some()
         {
-            self.record_push(position, &main)?;
+            self.record_push(position, main)?;
             self.remove_tags(position)?;
             self.budget.spend(&header, tracking.snapshot.page_count(), self.objects.bytes.get() - before);
-            return self.compact().map(|()| true);
+            return self.compact();
         }
         // The client repeats a request whose response was lost, so the commit may be this one.
         self.fetch()?;
         match self.objects.read_header(&commit_name(position.sequence))? {
-            Some(winner) if winner.position == position => return self.compact().map(|()| true),
+            Some(winner) if winner.position == position => return self.compact(),
             Some(_) => {
                 (0..header.part).try_for_each(|part| bucket.delete(&header.part_name(part), self.should_continue))?
             }
@@ -326,7 +318,8 @@ impl<'a> Origin<'a> {
         self.mismatch("has the history of another database: clone it, or push to another prefix")
     }
 
-    fn pull_first(&self) -> SyncError {
+    /// Returns the error for a push that lacks changes of the origin.
+    pub fn pull_first(&self) -> SyncError {
         SyncError::PullFirst { url: self.objects.location.url().to_owned() }
     }
 }

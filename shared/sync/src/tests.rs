@@ -46,7 +46,16 @@ impl World {
             match action {
                 "write" => write(writer()?, name)?,
                 "adopt" => origin()?.adopt()?,
-                "push" => _ = origin()?.push()?,
+                "push" => {
+                    let origin = origin()?;
+                    let tracking = origin.fetch()?;
+                    let (_, main) = tracking.snapshot.store().newest_snapshot(BranchId::MAIN)?;
+                    match tracking.divergence(&main)? {
+                        sides if !sides.has_outgoing => {}
+                        sides if sides.has_incoming => return Err(origin.pull_first()),
+                        _ => origin.push(&tracking, &main)?,
+                    }
+                }
                 "fetch" => _ = origin()?.fetch()?,
                 "pull" => _ = writer()?.fast_forward(&origin()?.fetch()?.snapshot)?,
                 "clone" => _ = clone(&self.process, location()?, &self.path(name), &|| true, &|_, _| ())?,

@@ -1,16 +1,19 @@
-//! Fetches the origin's commits, and merges them into `main`, which `db` has open.
+//! Fetches the origin's commits, and merges them into `main`, and pushes `main`.
 
 use std::time::Duration;
 
+use maniac_history::schema_of;
 use maniac_sqlite_host::{Branch, private_connection};
 use maniac_sync::{Location, Origin, SyncError, Tracking};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
 use crate::error::{MergeError, Result};
+use crate::local_rows::{LocalRows, divergence};
 use crate::merge::{Source, merge_rows};
 use crate::options::{Options, Renumbers};
 use crate::outcome::Merged;
+use crate::rules::{Rules, bad_rule};
 
 /// A sync pulls this often before it gives up, if other clones keep pushing first.
 const MAX_ATTEMPTS: usize = 5;
@@ -42,19 +45,42 @@ fn merge_fetched(
     should_continue: &dyn Fn() -> bool,
 ) -> Result<Merged> {
     let head = main.head()?;
-    let (divergence, source) = (tracking.divergence(&head).map_err(MergeError::Sync)?, tracking.snapshot.version());
+    let (divergence, source) = (divergence(tracking, &head)?, tracking.snapshot.version());
     if !divergence.has_incoming {
         return Ok(Merged { ancestor: source, source, ..Merged::default() });
     }
-    if !divergence.has_outgoing && !options.is_dry_run {
+    if !divergence.has_outgoing
+        && !options.is_dry_run
+        && let Some(content) = LocalRows::of(&head)?.add_to(main, &tracking.snapshot)?
+    {
         let writer = main.lock(db, should_continue)?;
         if writer.head().version() == head.version() {
             let ancestor = head.merge_bases(&tracking.snapshot)?.newest.version();
-            writer.fast_forward(&tracking.snapshot)?;
+            writer.fast_forward(&content)?;
             return Ok(Merged { ancestor, source, is_fast_forward: true, ..Merged::default() });
         }
     }
     merge_rows(db, main, Source::Origin, options)
+}
+
+/// Fetches, and then pushes the head of `main` without the rows of its local tables. Returns false
+/// if there was nothing to push.
+///
+/// # Errors
+/// `BadRule` if a rule does not fit the schema, or `Sync` as for [`Origin::push`].
+pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
+    let (tracking, head) = (origin.fetch().map_err(MergeError::Sync)?, main.head()?);
+    let divergence = divergence(&tracking, &head)?;
+    if !divergence.has_outgoing {
+        return Ok(false);
+    } else if divergence.has_incoming {
+        return Err(MergeError::Sync(origin.pull_first()));
+    }
+    // A local table that was renamed would be published.
+    if let Some(((table, column, _), reason)) = Rules::read(&head)?.misfits(&*schema_of(&head)?).next() {
+        return Err(bad_rule(table, column, reason));
+    }
+    origin.push(&tracking, &LocalRows::of(&head)?.remove(main)?).map(|()| true).map_err(MergeError::Sync)
 }
 
 /// Pulls and pushes on a connection of its own, and repeats both if another clone pushes first.
@@ -72,9 +98,9 @@ pub fn sync(main: &Branch, options: &Options, foreign_keys: bool, should_continu
     loop {
         pull(&db, main, &origin, options)?.outcome()?;
         attempts += 1;
-        match origin.push() {
-            Err(SyncError::PullFirst { .. }) if attempts < MAX_ATTEMPTS => {}
-            pushed => return pushed.map(drop).map_err(MergeError::Sync),
+        match push(main, &origin) {
+            Err(MergeError::Sync(SyncError::PullFirst { .. })) if attempts < MAX_ATTEMPTS => {}
+            pushed => return pushed.map(drop),
         }
     }
 }

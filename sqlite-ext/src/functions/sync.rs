@@ -54,16 +54,15 @@ pub fn push(context: &Context<'_>) -> Result<String> {
         return Err(invalid_call("maniac_push takes options only together with a URL"));
     }
     with_own_transaction(context, "maniac_push", |_, branch| {
-        let (store, should_continue, progress) =
-            (only_main(branch)?.store, should_continue(context)?, progress("pushed"));
+        let (main, should_continue, progress) = (only_main(branch)?, should_continue(context)?, progress("pushed"));
         let location = url
             .as_ref()
-            .map_or_else(|| Location::of(&store), |url| Location::new(url, &options.unwrap_or_default()))?;
-        let origin = Origin::open(&PROCESS, &store, location, &should_continue, &progress)?;
+            .map_or_else(|| Location::of(&main.store), |url| Location::new(url, &options.unwrap_or_default()))?;
+        let origin = Origin::open(&PROCESS, &main.store, location, &should_continue, &progress)?;
         if url.is_some() {
             origin.adopt()?;
         }
-        let pushed = origin.push()?;
+        let pushed = maniac_merge::push(&main, &origin)?;
         Ok(to_json(vec![("pushed", pushed.into()), ("bytes", origin.transfer().bytes.into())]))
     })
 }

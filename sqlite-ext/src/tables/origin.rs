@@ -30,7 +30,7 @@ fn origin(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
         Err(SyncError::NoOrigin { .. }) => None,
         location => Some(location?.url().to_owned()),
     };
-    let divergence = tracking.divergence(&store.newest_snapshot(BranchId::MAIN)?.1)?;
+    let divergence = maniac_merge::divergence(&tracking, &store.newest_snapshot(BranchId::MAIN)?.1)?;
     let thread = session.background_sync.as_ref();
     let mut row = vec![url.into(), Field::Integer(tracking.commits() as i64)];
     row.extend(

@@ -58,7 +58,7 @@ pub use self::plan::{Index, IndexStep, KeyCollision, MergePlan, Renumbered, Sche
 pub use self::renames::Rename;
 use self::renumbering::Renumbering;
 pub use self::renumbering::{Constraints, Reference};
-pub use self::rowids::{PreferredRowid, Rowids};
+pub use self::rowids::{PreferredRowid, Rowids, rowid_name};
 use self::ruled_tables::LocalTables;
 pub use self::schema::in_main;
 pub use self::scope::Scope;

@@ -70,6 +70,7 @@ impl Sides {
                 side.as_ref().is_some_and(|side| has_keyword(&side.table.sql, "autoincrement"))
             };
             let merged_counter = match (here == base, there == base) {
+                _ if plan.rules.is_local(&merged.table.name) => here,
                 // Dropping the table or its AUTOINCREMENT does not reset the other side's counter.
                 _ if !counts(&lineage.ours) || !counts(&lineage.theirs) => here.max(there),
                 (_, true) => here,

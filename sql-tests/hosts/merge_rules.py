@@ -1,0 +1,252 @@
+"""Merge rules, counters that triggers keep, and local tables."""
+
+import contextlib
+import itertools
+import random
+import sqlite3
+
+from branching import SCALE, SEED, assert_sound, call, numbers, open_store, rows
+from following import fails, run_case, value
+
+NAMES = (f"s{n}" for n in itertools.count())
+
+
+def rule(target, text):
+    return f"; SELECT maniac_merge_rule('{target}', '{text}');"
+
+
+def run(db, script):
+    db.executescript(f"PRAGMA synchronous = OFF; PRAGMA foreign_keys = ON; PRAGMA secure_delete = OFF; {script}")
+    return db
+
+
+def diverge(setup, ours, theirs):
+    """Returns main, after it and the branch b have run their scripts."""
+    name = next(NAMES)
+    db = run(open_store(name), f"{setup}; SELECT maniac_branch_create('b'); {ours}")
+    run(open_store(name, "b"), theirs).close()
+    return db
+
+
+def devices(setup, count=2):
+    names = list(itertools.islice(NAMES, count))
+    first = run(open_store(names[0]), setup)
+    call(first, "push", f"origin-{names[0]}")
+    for name in names[1:]:
+        call(first, "clone", f"origin-{names[0]}", f"{name}.maniac")
+    return [first] + [run(open_store(name), "") for name in names[1:]]
+
+
+def sync(*clones, policy="abort"):
+    for db in clones:
+        call(db, "pull", policy)
+        call(db, "push")
+
+
+def check(setup, ours, theirs, query, expected, under_theirs=None):
+    """Merges in both directions. With `under_theirs`, a policy is needed, and decides the result."""
+    for sides, policies in ((ours, theirs), ("ours", "theirs")), ((theirs, ours), ("theirs", "ours")):
+        for policy, wanted in zip(policies, (expected, under_theirs), strict=True) if under_theirs else [("abort", expected)]:
+            db = diverge(setup, *sides)
+            if under_theirs:
+                fails(lambda db=db: call(db, "merge", "b"), "conflict")
+            call(db, "merge", "b", policy)
+            assert rows(db, query) == [wanted], (setup, sides, policy, rows(db, query))
+    return db
+
+
+def columns():
+    table = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b, at); INSERT INTO t VALUES (1, 10, NULL, 0)"
+    add, newest, largest = rule("t.a", "sum") + rule("T.B", "sum"), rule("t", "newest by at"), 2**63 - 1
+    for rules, ours, theirs, *expected in [
+        ("", "a = 1, at = 1", "b = 2, at = 2", (1, 2, 1), (1, 2, 2)),
+        (add, "a = 11, b = 1", "a = 11, b = 0.5", (12, 1.5, 0)),
+        (add, "a = 11, at = 1", "a = 7, at = 2", (8, None, 1), (8, None, 2)),
+        (add, "a = NULL", "a = 11", (None, None, 0), (11, None, 0)),
+        (add, f"a = {largest}", "a = 11", (largest, None, 0), (11, None, 0)),
+        (add, f"a = {largest}", "a = 9", (largest - 1, None, 0)),
+        (rule("t.a", "max") + rule("t.b", "min"), "a = 1, b = 'x'", "a = 1.5, b = 'y'", (1.5, "x", 0)),
+        (rule("t.a", "max"), "a = 1", "a = 'x'", (1, None, 0), ("x", None, 0)),
+        (newest, "a = 1, at = 1", "a = 2, at = 1", (1, None, 1), (2, None, 1)),
+        (newest + add, "a = 11, at = 1", "a = 11, at = 2", (12, None, 2)),
+        (newest, "a = 1, b = 1, at = 1", "a = 2, at = 2", (2, 1, 2)),
+    ]:
+        db = check(table + rules, f"UPDATE t SET {ours}", f"UPDATE t SET {theirs}", "SELECT a, b, at FROM t", *expected)
+    assert rows(db, "SELECT new ->> 'a', current, resolution FROM maniac_conflicts") == [(1, '{"a":2}', "omitted")]
+    check(table, "UPDATE t SET a = 11" + add, "UPDATE t SET a = 11", "SELECT a FROM t", (12,))
+
+
+def inserts():
+    for key, ours, theirs, *expected in [
+        ("TEXT", "1, 'x', 0", "1, 'x', 0", (2, "x", 0)),
+        ("TEXT", "1, 'x', 1", "2, 'y', 2", (3, "y", 2)),
+        ("TEXT", "1, 'x', 1", "2, 'y', 1", (3, "x", 1), (3, "y", 1)),
+        ("INTEGER", "1, 'x', 1", "2, 'y', 2", (1, "x", 1), (2, "y", 2)),
+    ]:
+        table = f"CREATE TABLE t(id {key} PRIMARY KEY, n, v, at)" + rule("t.n", "sum") + rule("t", "newest by at")
+        check(table, f"INSERT INTO t VALUES (1, {ours})", f"INSERT INTO t VALUES (1, {theirs})", "SELECT n, v, at FROM t", *expected)
+    seed = table + "INSERT INTO t VALUES (1, 5, 'x', 0)"
+    check("CREATE TABLE other(a)", seed, seed, "SELECT n FROM t", (5,))
+
+
+def stale_rules():
+    table = "CREATE TABLE t(id INTEGER PRIMARY KEY, n, s TEXT); INSERT INTO t VALUES (1, 0, '')"
+    db = diverge(table + rule("t.n", "sum"), "UPDATE t SET n = 1", "ALTER TABLE t RENAME n TO m; UPDATE t SET m = 1")
+    for target, text, message in [
+        ("u.n", "sum", "no such"),
+        ("t.x", "max", "no column x"),
+        ("t.id", "min", "primary key"),
+        ("t.s", "sum", "holds text"),
+        ("t", "sum", "needs a column"),
+        ("t.n", "local", "whole table"),
+        ("t", "newest by x", "no column x"),
+        ("t.n", "mean", "is none of"),
+    ]:
+        fails(lambda script=f"SELECT maniac_merge_rule('{target}', '{text}')": db.execute(script), message)
+    fails(lambda: call(db, "merge", "b", "theirs"), "t has no column n")
+    run(db, "ALTER TABLE t RENAME n TO m")
+    fails(lambda: call(db, "push", "origin"), "maniac_merge_rule('t.n', NULL)")
+    run(db, "SELECT maniac_merge_rule('t.n', NULL)" + rule("t.m", "sum"))
+    call(db, "merge", "b")
+    assert value(db, "SELECT m FROM t") == 2
+    db = diverge(table, "ALTER TABLE t DROP n", rule("t.n", "sum"))
+    fails(lambda: call(db, "merge", "b"), 'merge rule "t.n": t has no column n')
+
+
+def counters():
+    def schema(insert, delete, start=0):
+        return f"""CREATE TABLE p(id INTEGER PRIMARY KEY, n CHECK (n >= 0)); CREATE TABLE c(id TEXT PRIMARY KEY, p, n);
+            CREATE TRIGGER i AFTER INSERT ON c BEGIN {insert}; END; CREATE TRIGGER d AFTER DELETE ON c BEGIN {delete}; END;
+            INSERT INTO p VALUES (1, {start}); INSERT INTO c VALUES ('x', 1, 3)"""
+
+    up, down = "UPDATE p SET n = n + new.n WHERE id = new.p", "UPDATE p SET n = n - old.n WHERE id = old.p"
+    total = "UPDATE p SET n = (SELECT ifnull(sum(n), 0) FROM c WHERE p = new.p) WHERE id = new.p"
+    upsert = "INSERT INTO p VALUES (new.p, new.n) ON CONFLICT (id) DO UPDATE SET n = n + new.n"
+    a, b, delete = "INSERT INTO c VALUES ('a', 1, 1);", "INSERT INTO c VALUES ('b', 1, 1);", "DELETE FROM c WHERE id = 'x';"
+    add, restock = rule("p.n", "sum"), "UPDATE p SET n = n + 10;"
+    for setup, ours, theirs, *expected in [
+        (schema(up, down), a, b, 5, 5),
+        (schema(up, down) + add, a, b, 5),
+        (schema(up, down) + add, a, a, 4),
+        (schema(up, down) + add, delete, delete, 0),
+        (schema(up, down, 100) + add, delete + restock, delete + restock + a, 121),
+        (schema(up, down) + add, a, "INSERT INTO c VALUES ('a', 1, 2)", 4, 5),
+        (schema(up, "SELECT 1", 100) + add, a, a, 104),
+        (schema(up, "SELECT 1") + add, a + delete, b + delete, 5, 5),
+        (schema(total, total.replace("new", "old")), a, b, 5, 5),
+        (schema(total, total.replace("new", "old")) + add, a + delete, b + delete, 2),
+        (schema(upsert, down) + add, a, b, 5),
+        (schema(upsert, down) + add, a, a, 5, 5),
+    ]:
+        db = check(setup, ours, theirs, "SELECT n FROM p", *[(n,) for n in expected])
+    assert rows(db, "SELECT table_name, kind FROM maniac_conflicts") == [("p", "counter")]
+
+
+def counting(child, reference, parent, column, amount="1"):
+    def step(sign, row):
+        return f"UPDATE {parent} SET {column} = {column} {sign} {amount.format(row)} WHERE id = {row}.{reference};"
+
+    bodies = {"INSERT": step("+", "new"), "DELETE": step("-", "old"), "UPDATE": step("-", "old") + step("+", "new")}
+    triggers = (f"CREATE TRIGGER {column}_{event} AFTER {event} ON {child} BEGIN {body} END" for event, body in bodies.items())
+    wrong = f"SELECT * FROM {parent} p WHERE {column} <> (SELECT total({amount.format('c')}) FROM {child} c WHERE {reference} = p.id)"
+    return ";".join(triggers) + rule(f"{parent}.{column}", "sum"), wrong
+
+
+def random_counters():
+    """Counters equal a recomputation after every pull, through cascades, united rows and new ids."""
+    counted = [
+        counting("notes", "folder", "folders", "note_count"),
+        counting("notes", "folder", "folders", "all_tags", "{}.tag_count"),
+        counting("links", "note", "notes", "tag_count"),
+        counting("links", "tag", "tags", "uses"),
+    ]
+    generator = random.Random(SEED)
+    for action in "CASCADE", "SET NULL", "RESTRICT":
+        tables = f"""CREATE TABLE folders(id INTEGER PRIMARY KEY, note_count DEFAULT 0 CHECK (note_count >= 0), all_tags DEFAULT 0);
+            CREATE TABLE notes(id INTEGER PRIMARY KEY, folder INT REFERENCES folders ON DELETE {action}, tag_count DEFAULT 0);
+            CREATE TABLE tags(id INTEGER PRIMARY KEY, name UNIQUE, uses DEFAULT 0 CHECK (uses >= 0));
+            CREATE TABLE links(note INT REFERENCES notes ON DELETE CASCADE, tag INT REFERENCES tags ON DELETE CASCADE,
+                PRIMARY KEY (note, tag)); CREATE TABLE mine(n)""" + rule("mine", "local")
+        rules = "".join(rule(table, "renumber") for table in ("folders", "notes", "tags"))
+        clones, written = devices(tables + rules + "".join(script for script, _ in counted), 3), [0] * 3
+        for _ in range(int(60 * SCALE)):
+            for db in clones * 2:
+                folder, note, tag = (generator.choice(rows(db, f"SELECT id FROM {table} ORDER BY 1") or [(0,)])[0] for table in ("folders", "notes", "tags"))
+                writes = [
+                    "INSERT INTO folders DEFAULT VALUES",
+                    f"INSERT INTO tags(name) VALUES ({generator.randrange(4)})",
+                    *[f"INSERT INTO notes(folder) VALUES ({folder})", f"UPDATE notes SET folder = {folder} WHERE id = {note}"] * 2,
+                    *[f"INSERT INTO links VALUES ({note}, {tag})"] * 4,
+                    f"DELETE FROM links WHERE note = {note}",
+                    f"DELETE FROM links WHERE note = {note}; DELETE FROM notes WHERE id = {note}",
+                    f"DELETE FROM folders WHERE id = {folder}",
+                    f"DELETE FROM tags WHERE id = {tag}",
+                ]
+                with contextlib.suppress(sqlite3.IntegrityError):
+                    db.executescript(generator.choice(writes))
+            n = generator.randrange(3)
+            db, written[n] = run(clones[n], f"INSERT INTO mine VALUES ({n})"), written[n] + 1
+            sync(db, policy=generator.choice(["ours", "theirs"]))
+            assert rows(db, "SELECT * FROM maniac_conflicts WHERE kind = 'counter'") == []
+            assert rows(db, "SELECT n FROM mine") == [(n,)] * written[n]
+            for _, wrong in counted:
+                assert rows(db, wrong) == [], (wrong, rows(db, wrong), rows(db, "SELECT * FROM maniac_conflicts"))
+        assert value(db, "SELECT count(*) FROM maniac_resolved_conflicts") > 0
+
+
+LOCAL = """CREATE TABLE notes(id INTEGER PRIMARY KEY, text); INSERT INTO notes VALUES (1, 'shared');
+CREATE TABLE drafts(id INTEGER PRIMARY KEY AUTOINCREMENT, text UNIQUE, note INT REFERENCES notes ON DELETE CASCADE)"""
+LOCAL += rule("drafts", "local") + rule("notes", "renumber")
+MANY = f"INSERT INTO drafts(text) SELECT 'secret' || hex(randomblob(200)) FROM {numbers(500)};"
+
+
+def local_tables():
+    one, other = devices(LOCAL + MANY + "DELETE FROM drafts WHERE id > 100")
+    assert b"secret" not in other.serialize() and b"shared" in other.serialize()
+    run(other, "INSERT INTO drafts(text) VALUES ('mine')")
+    for db in one, other:
+        assert rows(db, "SELECT has_unpushed, has_unmerged FROM maniac_origin") == [(0, 0)]
+        assert not call(db, "push")["pushed"]
+    sync(run(other, "UPDATE notes SET text = 'edited'"))
+    before = rows(one, "SELECT * FROM drafts, sqlite_sequence")
+    assert call(one, "pull")["rows"] is None and value(one, "SELECT text FROM notes") == "edited"
+    assert rows(one, "SELECT * FROM drafts, sqlite_sequence") == before and not call(one, "push")["pushed"]
+    assert call(run(one, "INSERT INTO notes VALUES (2, 'one')"), "push")["bytes"] < 3000
+    sync(run(other, "INSERT INTO notes VALUES (2, 'other'); UPDATE drafts SET note = 2"), one)
+    assert rows(other, "SELECT * FROM drafts") == [(1, "mine", 3)] and b"secret" not in other.serialize()
+    # A merge of rows keeps the local AUTOINCREMENT counter too.
+    sync(run(one, "UPDATE notes SET text = 1 WHERE id = 1"), run(other, "UPDATE notes SET text = 2 WHERE id = 2"))
+    sync(run(one, "DELETE FROM notes WHERE id = 3"))
+    assert rows(one, "SELECT * FROM drafts, sqlite_sequence") == before
+    fails(lambda: call(other, "pull"), "conflict")
+    sync(other, one, policy="theirs")
+    assert rows(other, "SELECT * FROM drafts") == [] and b"mine" not in one.serialize()
+    assert_sound(one)
+    assert_sound(other)
+    db = diverge(LOCAL + "INSERT INTO drafts(text) VALUES ('mine')", "", f"DELETE FROM drafts; {MANY} DELETE FROM notes")
+    call(db, "merge", "b")
+    assert rows(db, "SELECT text FROM drafts UNION ALL SELECT text FROM notes") == [("mine",)]
+
+
+def local_definitions():
+    one, other = devices("CREATE TABLE t(k TEXT PRIMARY KEY); INSERT INTO t VALUES ('both')")
+    sync(run(one, rule("t", "local") + "INSERT INTO t VALUES ('one')"), other)
+    sync(run(other, "INSERT INTO t VALUES ('other'); ALTER TABLE t ADD v DEFAULT 7"), one, other)
+    assert [rows(db, "SELECT * FROM t ORDER BY 1") for db in (one, other)] == [[("both", 7), (name, 7)] for name in ("one", "other")]
+    for change, undo, message in [
+        ("ALTER TABLE t RENAME TO u", "ALTER TABLE u RENAME TO t", "there is no table t"),
+        ("CREATE TABLE u(k REFERENCES t)", "DROP TABLE u", "u is not local"),
+        ("CREATE VIRTUAL TABLE u USING fts5(k, content='t')", "DROP TABLE u", "u is not local"),
+    ]:
+        run(one, change)
+        fails(lambda: call(one, "push"), message)
+        run(one, undo)
+    sync(one, run(other, "SELECT maniac_merge_rule('t', NULL)"), one, other)
+    for db in one, other:
+        assert rows(db, "SELECT k FROM t ORDER BY 1") == [("both",), ("one",), ("other",)]
+    rebuild = "DROP TABLE t; CREATE TABLE t(k PRIMARY KEY CHECK (k > 1)); INSERT INTO t VALUES (2)"
+    db = diverge("CREATE TABLE t(k PRIMARY KEY); INSERT INTO t VALUES (1)" + rule("t", "local"), "", rebuild)
+    fails(lambda: call(db, "merge", "b", "theirs"), "local rows do not fit")
+
+
+run_case(globals())
