@@ -55,7 +55,7 @@ impl Recount {
     pub(super) fn supplies_values(&self) -> bool {
         self.is_due
             && self.sides.iter().all(|side| side.as_ref() == Some(&self.counter))
-            && matches!(self.counter.method, Method::Increments { is_reversible: true, .. })
+            && matches!(self.counter.method, Method::Increments { is_reversible: true, .. } | Method::Formula(_))
     }
 }
 

@@ -57,12 +57,17 @@ impl Tally {
             _ => {
                 let is_as_before = |side: &Count| side.stored == merged.stored && side.recomputed == merged.recomputed;
                 let is_kept = match method {
-                    Method::Formula(_) => merged.is_exact() || sides.any(is_as_before),
+                    Method::Formula(_) => merged.is_exact() || sides.any(is_as_before) && !self.is_changed_twice(),
                     _ => sides.all(is_as_before),
                 };
                 is_kept.then(|| merged.stored.clone())
             }
         }
+    }
+
+    fn is_changed_twice(&self) -> bool {
+        let [base, ours, theirs] = self.sides.each_ref().map(|side| side.as_ref().map(|count| &count.stored));
+        base != ours && base != theirs
     }
 
     fn offset(&self, is_reversible: bool, winner: Option<Policy>) -> Option<Number> {

@@ -82,7 +82,7 @@ impl<'t> ValueRules<'t> {
         let fields = columns().enumerate().map(|(at, (n, column))| {
             let (here, _) = merged.from_ours[n].zip(merged.from_theirs[n])?;
             // Both sides may have filled a new column with the same migration.
-            let is_new = lineage.ours.as_ref().and_then(|ours| ours.columns.as_ref()?[here]).is_none();
+            let is_new = lineage.ours.as_ref().and_then(|ours| *ours.columns.as_ref()?.get(here)?).is_none();
             let method = match rules.own(table, &column.name) {
                 Some(Rule::Sum) if is_new => Method::Plain,
                 Some(Rule::Sum) if *may_repeat => Method::Counted,
