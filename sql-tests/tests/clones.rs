@@ -24,7 +24,12 @@ fn rules_decide_columns() {
 
 #[test]
 fn a_counter_is_right_or_a_conflict() {
-    run_cases("merge_rules.py", &["counters", "random_counters"]);
+    run_cases("merge_rules.py", &["counters"]);
+}
+
+#[test]
+fn random_counters_equal_a_recomputation() {
+    run_cases("merge_rules.py", &["random_counters"]);
 }
 
 #[test]

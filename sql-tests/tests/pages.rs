@@ -210,6 +210,11 @@ fn the_page_on_clones() {
 }
 
 #[test]
+fn the_page_on_merge_rules() {
+    assert_eq!(run("docs/merge-rules.md"), 1);
+}
+
+#[test]
 fn the_page_on_monitoring() {
     assert_eq!(run("docs/monitoring.md"), 1);
 }
@@ -278,6 +283,7 @@ fn every_page_is_run() {
         "merges.md",
         "migrations.md",
         "clones.md",
+        "merge-rules.md",
         "monitoring.md",
         "iceberg.md",
         "events.md",

@@ -8,6 +8,7 @@ use rusqlite::Connection;
 
 use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
+use crate::rules::Rules;
 
 /// The table is part of the database, so it commits with the merge and reaches all clones.
 const CREATE_LOG: &str = "CREATE TABLE IF NOT EXISTS main.maniac_resolved_conflicts(id TEXT PRIMARY KEY, time TEXT, \
@@ -17,16 +18,20 @@ const INSERT_LOG: &str = "INSERT INTO main.maniac_resolved_conflicts \
      VALUES (lower(hex(randomblob(16))), strftime('%Y-%m-%dT%H:%M:%fZ'), ?, ?, ?, ?, ?, ?, ?, ?, ?)";
 
 /// Records resolved conflicts with both sides' values. Other conflicts than those of one row can
-/// remove further rows, so the version before the merge is then tagged.
+/// remove further rows, so the version before the merge is then tagged. It also keeps the values
+/// of local tables, which must not reach other clones.
 pub fn keep_for_review(db: &Connection, ours: &Snapshot, conflicts: &[Conflict]) -> Result<()> {
     if conflicts.is_empty() {
         return Ok(());
     }
-    let needs_tag = conflicts.iter().any(|conflict| conflict.kind != Kind::Both);
+    let rules = Rules::known(ours)?;
+    let needs_tag = conflicts.iter().any(|conflict| rules.is_local(&conflict.table) || conflict.kind != Kind::Both);
     let tag = needs_tag.then(|| tag_before_pull(ours.store(), ours.version())).transpose()?;
     db.execute_batch(CREATE_LOG)?;
     let mut insert = db.prepare(INSERT_LOG)?;
     for Conflict { table, kind, key, old, new, current, resolution, reason, .. } in conflicts {
+        let values = [Some(key), old.as_ref(), new.as_ref(), current.as_ref()];
+        let [key, old, new, current] = if rules.is_local(table) { [None; 4] } else { values };
         insert.execute((table, kind.name(), key, old, new, current, resolution.name(), reason, &tag))?;
     }
     Ok(())

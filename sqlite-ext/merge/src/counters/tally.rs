@@ -44,7 +44,12 @@ impl Tally {
     /// two changes of the offset; without one, they are added.
     pub fn value(&self, method: &Method, winner: Option<Policy>) -> Option<Value<'static>> {
         let (merged, mut sides) = (&self.merged, self.sides[1..].iter().flatten());
-        let is_exact = sides.clone().all(Count::is_exact) && sides.clone().next().is_some();
+        // A side without the triggers may have written the merged value.
+        let is_explained = match &self.sides {
+            [_, Some(_), Some(_)] => true,
+            _ => sides.clone().any(|side| self.is_complete || side.stored == merged.stored),
+        };
+        let is_exact = is_explained && sides.clone().all(Count::is_exact);
         match method {
             // An increment leaves NULL as it is.
             Method::Increments { .. } if merged.stored.is_null() && sides.clone().all(|side| side.stored.is_null()) => {
@@ -58,7 +63,10 @@ impl Tally {
                 let is_as_before = |side: &Count| side.stored == merged.stored && side.recomputed == merged.recomputed;
                 let is_kept = match method {
                     Method::Formula(_) => merged.is_exact() || sides.any(is_as_before) && !self.is_changed_twice(),
-                    _ => sides.all(is_as_before),
+                    _ if sides.clone().next().is_none() => {
+                        merged.is_exact() || is_same(&merged.recomputed, &Value::Null)
+                    }
+                    _ => sides.any(|side| side.recomputed == merged.recomputed),
                 };
                 is_kept.then(|| merged.stored.clone())
             }
