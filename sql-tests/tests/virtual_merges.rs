@@ -186,18 +186,14 @@ enum Policy {
     Theirs,
 }
 
-/// Combines two updates of a row, unless they change a column differently.
+/// Combines two updates of a row. `there` wins a column that both have changed.
 fn by_column(
     old: Option<&Vec<String>>,
     here: Option<&Vec<String>>,
     there: Option<&Vec<String>>,
 ) -> Option<Vec<String>> {
     let columns = old?.iter().zip(here?).zip(there?);
-    columns
-        .map(|((old, here), there)| {
-            if here == old { Some(there) } else { (there == old || there == here).then_some(here) }.cloned()
-        })
-        .collect()
+    Some(columns.map(|((old, here), there)| if there == old { here } else { there }.clone()).collect())
 }
 
 /// What a merge has to give: the state and the number of conflicts, or nothing where it is refused.
@@ -222,8 +218,10 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
                     appended.push(new.clone());
                     continue;
                 }
-                if let Some(row) = by_column(old, here, new).filter(|_| table.name != "boxes") {
-                    result.tables[n].insert(id, row);
+                let rows = by_column(old, new, here).zip(by_column(old, here, new));
+                if let Some((kept, taken)) = rows.filter(|_| table.name != "boxes") {
+                    conflicts += u64::from(kept != taken);
+                    result.tables[n].insert(id, if policy == Policy::Theirs { taken } else { kept });
                     continue;
                 }
                 conflicts += 1;
