@@ -19,6 +19,9 @@ from sqlite_maniac._online import draft, engine, step
 
 sqlite_maniac._LIB = pathlib.Path(os.environ["EXTENSION"]).parent
 STORE, PLAIN = "db.maniac", "db.sqlite3"
+#: The engine refuses an aggregate of a table of this size.
+LARGE = "CREATE TABLE large AS WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 20000) SELECT i FROM n"
+REFUSED = "UPDATE large SET i = i + (SELECT count(*) FROM large)"
 
 
 def connect(path, timeout=0):
@@ -62,6 +65,7 @@ def in_child(command, hook=lambda statement: None):
     if pid := os.fork():
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), pathlib.Path("output").read_text()
     sys.stdout = sys.stderr = open("output", "w", buffering=1)
+    os.dup2(sys.stderr.fileno(), 2)
     engine.query = step.query = lambda db, statement, *values: (hook(statement), draft.query(db, statement, *values))[1]
     try:
         command()

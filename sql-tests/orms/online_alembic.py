@@ -5,7 +5,7 @@ import re
 
 import sqlalchemy as sa
 from alembic import config, op
-from online import STORE, Tool, assert_equals_plain, both, in_child, retained, sql
+from online import LARGE, REFUSED, STORE, Tool, assert_equals_plain, both, in_child, retained, sql
 
 REVISIONS, EVENTS = {}, {}
 
@@ -87,7 +87,8 @@ define("join", join)
 tool.migrates(define("after", add("c")), "before: ran online", "join: blocks writers: its Python", "after: ran online")
 script = lambda: op.get_bind().connection.driver_connection.executescript("UPDATE book SET d = ';'; UPDATE book SET a = d")
 tool.migrates(define("driver", add("d"), script), "blocks writers")
-tool.migrates(define("refused", "UPDATE book SET a = (SELECT sum(stock) FROM book)"), "blocks writers", "cannot run online")
+both(LARGE)
+tool.migrates(define("refused", REFUSED, "DELETE FROM large WHERE i > 20005"), "blocks writers", "cannot run online")
 tool.migrates(define("parts", add("e"), without_transaction, add("f")), "one part ran online", "blocks writers")
 assert retained() == []
 tool.migrates("stamp refused")
@@ -99,7 +100,7 @@ off, on = "PRAGMA foreign_keys = OFF", "PRAGMA foreign_keys = ON"
 tool.migrates(define("pragma", off, require("b"), on), "as alembic/pragma")
 tool.migrates(define("late_pragma", "SELECT * FROM book", off, require("c"), on), "blocks writers", "ran online")
 assert sql("SELECT * FROM review") == [(1,), (2,)]
-tool.migrates(define("cascade", "DELETE FROM book WHERE id = 2"), "blocks writers")
+tool.migrates(define("cascade", "DELETE FROM book WHERE id = 2"), "ran online", write="INSERT INTO review VALUES (2)")
 assert sql("SELECT * FROM review") == [(1,)]
 
 # SQLAlchemy's manual recommends these listeners for transactional DDL.

@@ -9,7 +9,7 @@ from django.conf import settings
 from django.core.management import call_command
 from django.db import migrations as m
 from django.db import models, transaction
-from online import PLAIN, STORE, Tool, assert_equals_plain, before, both, retained, sql
+from online import LARGE, PLAIN, REFUSED, STORE, Tool, assert_equals_plain, before, both, retained, sql
 
 MIGRATIONS = {}
 
@@ -83,7 +83,9 @@ tool.survives_kills(define("cents", add("cents"), fill, m.RemoveField("Book", "p
 assert retained() == []
 bump = python(lambda books: books.update(stock=models.F("stock") + 1))
 tool.migrates(define("bump", bump), "blocks writers: its Python code")
-tool.migrates(define("search", m.RunSQL("CREATE VIRTUAL TABLE search USING fts5(title)")), "blocks writers", "virtual table")
+tool.migrates(define("search", m.RunSQL("CREATE VIRTUAL TABLE search USING fts5(title)")), "ran online")
+both(LARGE)
+tool.migrates(define("refused", m.RunSQL([REFUSED, "DELETE FROM large WHERE i > 20005"])), "blocks writers", "cannot run online")
 tool.migrates(define("hash", m.RunSQL("UPDATE shop_book SET title = MD5(title)")), "blocks writers: it calls md5()")
 tool.migrates(define("nul", m.RunSQL([("UPDATE shop_book SET title = %s WHERE id = 4", ["a\0b"])])), "blocks writers: a parameter")
 
