@@ -21,3 +21,8 @@ fn random_fast_forwards_keep_every_version() {
 fn transactions_are_reverted_and_branches_reset() {
     run_cases("merge_options.py", &["revert_and_reset"]);
 }
+
+#[test]
+fn a_policy_resolves_violated_constraints() {
+    run_cases("merge_constraints.py", &["examples", "invalid_data", "cost", "random_constraints"]);
+}

@@ -135,6 +135,9 @@ pub fn report(context: &Context, session: &Session, done: &str, is_dry_run: bool
             .flatten()
             .for_each(|(old, new)| text += &format!("\n{table}: id {old} is now {new}."));
     }
+    for key in summary["unchecked"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        text += &format!("\nThe foreign key {key} is invalid, and was not checked.");
+    }
     context.output.done(&if is_dry_run { format!("Dry run, nothing changed. {text}") } else { text }, &summary)
 }
 

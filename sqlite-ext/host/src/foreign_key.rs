@@ -12,6 +12,34 @@ pub struct ForeignKey {
     /// Each referring column, with the referenced one. That is `None` if the key refers to a
     /// primary key that the parent does not have.
     pub columns: Vec<(String, Option<String>)>,
+    /// The action if the parent row is deleted.
+    pub on_delete: ReferentialAction,
+    /// The action if the referenced columns change.
+    pub on_update: ReferentialAction,
+}
+
+/// The effect of a parent row's change on the rows that refer to it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ReferentialAction {
+    /// `RESTRICT` or `NO ACTION`, which differ only in the time of the check.
+    Restrict,
+    /// `CASCADE`.
+    Cascade,
+    /// `SET NULL`.
+    SetNull,
+    /// `SET DEFAULT`.
+    SetDefault,
+}
+
+impl ReferentialAction {
+    fn named(name: String) -> ReferentialAction {
+        match name.as_str() {
+            "CASCADE" => ReferentialAction::Cascade,
+            "SET NULL" => ReferentialAction::SetNull,
+            "SET DEFAULT" => ReferentialAction::SetDefault,
+            _ => ReferentialAction::Restrict,
+        }
+    }
 }
 
 impl ForeignKey {
@@ -22,7 +50,7 @@ impl ForeignKey {
     pub fn all(db: &Connection, schema: &str) -> Result<Vec<ForeignKey>> {
         // Only ordinary tables are asked for their keys, because other parents may not compile.
         let mut query = db.prepare(&format!(
-            r#"SELECT s.name, f."table", f.seq, f."from", CASE
+            r#"SELECT s.name, f."table", f.seq, f.on_delete, f.on_update, f."from", CASE
                  WHEN f."to" NOT NULL OR lower(f."table") IN
                    (SELECT lower(name) FROM {0}.sqlite_schema WHERE type != 'trigger' AND NOT rootpage) THEN f."to"
                  ELSE (SELECT name FROM main.pragma_table_info(f."table", ?1) WHERE pk = f.seq + 1) END
@@ -32,10 +60,11 @@ impl ForeignKey {
         ))?;
         let mut keys: Vec<ForeignKey> = Vec::new();
         for row in query.query_map([schema], |row| row.try_into())? {
-            let (child, parent, position, from, to): (_, _, u32, _, _) = row?;
+            let (child, parent, position, on_delete, on_update, from, to): (_, _, u32, _, _, _, _) = row?;
+            let [on_delete, on_update] = [on_delete, on_update].map(ReferentialAction::named);
             match keys.last_mut().filter(|_| position > 0) {
                 Some(key) => key.columns.push((from, to)),
-                None => keys.push(ForeignKey { child, parent, columns: vec![(from, to)] }),
+                None => keys.push(ForeignKey { child, parent, columns: vec![(from, to)], on_delete, on_update }),
             }
         }
         Ok(keys)

@@ -117,6 +117,12 @@ impl Conflict {
         self.resolution == Resolution::Aborted
     }
 
+    /// Returns true if a deletion has lost against a row that refers to the deleted one.
+    pub(crate) fn restores_parent(&self) -> bool {
+        let lost = if self.resolution == Resolution::Replaced { &self.current } else { &self.new };
+        self.kind == Kind::ForeignKey && !self.is_unresolved() && lost.is_none()
+    }
+
     pub(crate) fn of_change(kind: Kind, change: TableRow, current: Option<String>) -> Conflict {
         let TableRow { table, op, key, old, new, .. } = change;
         Conflict { table, op: Some(op), kind, key, old, new, current, resolution: Resolution::Aborted, reason: None }

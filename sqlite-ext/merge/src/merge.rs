@@ -13,13 +13,12 @@ use maniac_sqlite_host::{Atomic, Branch};
 use maniac_store::{MergeBases, Snapshot, VersionRef};
 use rusqlite::Connection;
 
-use crate::apply::foreign_keys::Violations;
 use crate::apply::guard::SettingsGuard;
 use crate::apply::key_collisions::{Side, misplaced_rows};
 use crate::apply::plan::execute_plan;
 use crate::apply::savepoint::Savepoint;
 use crate::apply::{constraints, virtual_tables};
-use crate::conflict::{Conflict, Policy, Resolution};
+use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::counters::Recounter;
 use crate::error::{MergeError, Result};
 use crate::fast_forward::fast_forward;
@@ -192,6 +191,7 @@ pub fn planned(plan: &MergePlan, policy: Policy) -> Applied {
         conflicts: conflicts.chain(plan.refusals.iter().cloned()).collect(),
         rolled_back: unresolved || !plan.refusals.is_empty() || policy == Policy::Abort && !plan.conflicts.is_empty(),
         renumbered: plan.renumbered.clone(),
+        unchecked: Vec::new(),
     }
 }
 
@@ -209,8 +209,6 @@ impl RowMerge<'_> {
     /// Runs the merge in the open transaction. Returns true if the source branch has changes.
     pub fn attempt(&mut self, policy: Policy, applied: &mut Applied) -> Result<bool> {
         let (db, guard, Sides { ours, theirs, .. }) = (self.db, self.guard, &self.sides);
-        // The result may violate as many foreign keys as either branch did.
-        let tolerated = || Ok(Violations::count(&to_snapshot(ours)?)?.max(Violations::count(&to_snapshot(theirs)?)?));
         let mut theirs_first = HashSet::new();
         loop {
             let mut plan = self.prepared.take().map_or_else(|| self.sides.plan(policy, &theirs_first), Ok)?;
@@ -220,7 +218,7 @@ impl RowMerge<'_> {
             if !applied.rolled_back && plan.source_changed {
                 let trial = Savepoint::begin(db)?;
                 self.atomic.hide_temp_triggers()?;
-                if let Some(table) = execute_plan(db, &plan, policy, guard, &tolerated, applied)? {
+                if let Some(table) = execute_plan(db, &plan, policy, guard, [ours, theirs], applied)? {
                     theirs_first.insert(table);
                     continue;
                 }
@@ -255,6 +253,7 @@ impl RowMerge<'_> {
     fn viable_policies(&mut self, refused: &mut Applied) -> Result<Vec<&'static str>> {
         let identity = |conflict: &Conflict| (conflict.kind.name(), conflict.table.clone(), conflict.key.clone());
         let mut listed: HashSet<_> = refused.conflicts.iter().map(identity).collect();
+        let lists_orphans = refused.conflicts.iter().any(|conflict| conflict.kind == Kind::ForeignKey);
         let mut policies = Vec::new();
         for (name, policy) in [("ours", Policy::Ours), ("theirs", Policy::Theirs)] {
             let trial = Savepoint::begin(self.db)?;
@@ -267,18 +266,24 @@ impl RowMerge<'_> {
                 // Any other error is reported when the caller chooses this policy.
                 outcome => policies.extend((outcome.is_ok() && !applied.rolled_back).then_some(name)),
             }
+            // A restored parent row is the resolution of its orphan's conflict, and loses no values.
+            applied.conflicts.retain(|conflict| !(lists_orphans && conflict.restores_parent()));
             refused
                 .conflicts
                 .extend(applied.conflicts.into_iter().filter(|conflict| listed.insert(identity(conflict))));
         }
-        refused.conflicts.iter_mut().for_each(|conflict| conflict.resolution = Resolution::Aborted);
+        for conflict in refused.conflicts.iter_mut().filter(|conflict| !conflict.is_unresolved()) {
+            // The reason would describe a resolution that has not happened.
+            conflict.reason.take_if(|_| conflict.kind == Kind::Constraint);
+            conflict.resolution = Resolution::Aborted;
+        }
         Ok(policies)
     }
 }
 
 /// Returns the rows that a policy would leave referring to another row than before.
 pub fn misplaced(db: &Connection, theirs: &Snapshot, plan: &MergePlan, policy: Policy) -> Result<Vec<Conflict>> {
-    if plan.collisions.is_empty() || policy == Policy::Abort {
+    if plan.collisions.is_empty() || plan.resolves_constraints || policy == Policy::Abort {
         return Ok(Vec::new());
     }
     let source = to_snapshot(theirs)?;

@@ -17,6 +17,8 @@ pub struct Applied {
     pub rolled_back: bool,
     /// The rows to which a merge has given new ids.
     pub renumbered: Vec<Renumbered>,
+    /// The foreign keys that a merge could not check, as `child(columns) REFERENCES parent`.
+    pub unchecked: Vec<String>,
 }
 
 impl Applied {
@@ -74,7 +76,8 @@ fn advice(conflicts: &[Conflict], viable_policies: &[&str]) -> String {
     if let Some(reason) = reason(Kind::VirtualTable).filter(|_| viable_policies.is_empty()) {
         return reason.to_owned();
     }
-    if let Some(reason) = reason(Kind::Constraint).filter(|reason| !reason.is_empty()) {
+    let mut constraints = conflicts.iter().filter(|conflict| conflict.kind == Kind::Constraint);
+    if let Some(reason) = constraints.find_map(|conflict| conflict.reason.as_deref()) {
         return reason.to_owned();
     }
     if reason(Kind::ForeignKey).is_some() && viable_policies.is_empty() {

@@ -25,7 +25,9 @@ pub fn keep_for_review(db: &Connection, ours: &Snapshot, conflicts: &[Conflict])
         return Ok(());
     }
     let rules = Rules::known(ours)?;
-    let needs_tag = conflicts.iter().any(|conflict| rules.is_local(&conflict.table) || conflict.kind != Kind::Both);
+    let needs_tag = conflicts
+        .iter()
+        .any(|conflict| rules.is_local(&conflict.table) || !matches!(conflict.kind, Kind::Both | Kind::ForeignKey));
     let tag = needs_tag.then(|| tag_before_pull(ours.store(), ours.version())).transpose()?;
     db.execute_batch(CREATE_LOG)?;
     let mut insert = db.prepare(INSERT_LOG)?;

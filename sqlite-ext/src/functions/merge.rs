@@ -80,6 +80,9 @@ pub fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static str, V
         merged.applied.renumbered.iter().for_each(|row| tables[&row.table][row.old.to_string()] = json!(row.new));
         fields.push(("renumbered", tables));
     }
+    if !merged.applied.unchecked.is_empty() {
+        fields.push(("unchecked", json!(merged.applied.unchecked)));
+    }
     Ok(fields)
 }
 

@@ -50,5 +50,5 @@ pub fn apply(db: &Connection, vfs: &dyn Vfs, schema: &str, changeset: &[u8], pol
     if !rolled_back {
         atomic.commit()?;
     }
-    Ok(Applied { rows, conflicts, rolled_back, renumbered: Vec::new() })
+    Ok(Applied { rows, conflicts, rolled_back, ..Applied::default() })
 }

@@ -16,7 +16,7 @@ const UNIQUE_KEYS: &str = "SELECT lower(s.name), \
      WHERE s.type = 'table' AND s.rootpage AND i.\"unique\" AND NOT i.partial";
 
 pub fn read(db: &Connection) -> rusqlite::Result<Constraints> {
-    let references = |ForeignKey { child, parent, columns }| {
+    let references = |ForeignKey { child, parent, columns, .. }| {
         columns.into_iter().map(move |(from, to)| Reference {
             child: (child.to_ascii_lowercase(), from.to_ascii_lowercase()),
             parent: (parent.to_ascii_lowercase(), to.unwrap_or_default().to_ascii_lowercase()),

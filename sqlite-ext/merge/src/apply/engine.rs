@@ -42,6 +42,16 @@ pub struct Engine<'c> {
     pub by_hidden_rowid: bool,
     /// Supplies the rowids of inserted rows.
     pub rowids: Option<&'c Rowids>,
+    /// If present, it collects the changes of ordinary tables that violate a constraint.
+    pub rejected: Option<&'c mut Rejected>,
+}
+
+/// The changes that constraints have rejected.
+#[derive(Default)]
+pub struct Rejected {
+    pub changes: Spool,
+    /// Inserts that need new rowids.
+    pub appended: Spool,
 }
 
 /// A change and its target table.
@@ -105,6 +115,7 @@ impl<'c> Engine<'c> {
             our_unique_indexes: &[],
             by_hidden_rowid: false,
             rowids: None,
+            rejected: None,
         }
     }
 
@@ -244,6 +255,11 @@ impl<'c> Engine<'c> {
             return self.retry_deferred();
         }
         for step in std::mem::take(&mut self.deferred).iter().map(Deferred::step) {
+            if let Some(rejected) = self.rejected.as_mut().filter(|_| !step.table.is_virtual) {
+                if step.appends { &mut rejected.appended } else { &mut rejected.changes }
+                    .push(&step.header, &step.change);
+                continue;
+            }
             let current = step.table.current(&mut self.statements, step.change.keyed())?.filter(|_| !step.appends);
             let resolution = match self.policy {
                 Policy::Abort => Resolution::Aborted,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_format::{Schema, quote_identifier};
 use maniac_sqlite_host::{Cause, ForeignKey, is_refusal};
 use rusqlite::Connection;
 
@@ -43,6 +43,21 @@ impl Violations {
         let is_new = |(violation, count): &(Violation, usize)| earlier.0.get(violation).is_none_or(|old| old < count);
         self.0.into_iter().filter(is_new).map(|(violation, _)| conflict(violation)).collect()
     }
+}
+
+/// Describes the keys from or to the `touched` tables whose parent columns do not exist.
+pub fn invalid_keys(db: &Connection, tables: &Schema, touched: &[String]) -> Result<Vec<String>> {
+    let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
+    let describe = |ForeignKey { child, parent, columns, .. }| {
+        let exists = |(_, to): &(_, Option<String>)| {
+            let mut known = tables.table(&parent).into_iter().flat_map(|table| &table.columns);
+            to.as_ref().is_some_and(|to| known.any(|column| column.name.eq_ignore_ascii_case(to)))
+        };
+        let from = Vec::from_iter(columns.iter().map(|(from, _)| &from[..])).join(", ");
+        let is_invalid = (is_touched(&child) || is_touched(&parent)) && !columns.iter().all(exists);
+        is_invalid.then(|| format!("{child}({from}) REFERENCES {parent}"))
+    };
+    Ok(ForeignKey::all(db, "main")?.into_iter().filter_map(describe).collect())
 }
 
 fn check(db: &Connection, schema: &str, is_touched: impl Fn(&str) -> bool) -> Result<BTreeMap<Violation, usize>> {

@@ -7,6 +7,7 @@ pub mod constraints;
 pub mod engine;
 pub mod foreign_keys;
 pub mod guard;
+mod integrity;
 pub mod key_collisions;
 mod key_watch;
 mod objects;

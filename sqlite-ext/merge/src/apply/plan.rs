@@ -1,13 +1,16 @@
 //! Executes a merge plan in the open transaction of a connection, which need not have a store.
 
 use maniac_history::{columns, row};
+use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{is_constraint, is_refusal};
+use maniac_store::Snapshot;
 use rusqlite::Connection;
 
 use super::combine::combined;
-use super::engine::Engine;
-use super::foreign_keys::Violations;
+use super::engine::{Engine, Rejected};
+use super::foreign_keys::{Violations, invalid_keys};
 use super::guard::SettingsGuard;
+use super::integrity::Integrity;
 use super::key_watch::KeyWatch;
 use super::objects::Objects;
 use super::row_sql::{NewValues, row_sql};
@@ -21,13 +24,13 @@ use crate::search;
 /// Executes the plan. If the new definition of a table rejects our rows, stops and returns that
 /// table, so that the caller can roll back and plan again.
 ///
-/// `tolerated` returns how many rows may violate foreign keys that the connection does not enforce.
+/// `sides` are our snapshot and theirs.
 pub fn execute_plan(
     db: &Connection,
     plan: &MergePlan,
     policy: Policy,
     guard: &SettingsGuard<'_>,
-    tolerated: &dyn Fn() -> Result<usize>,
+    sides: [&Snapshot; 2],
     applied: &mut Applied,
 ) -> Result<Option<String>> {
     let changes = combined(&plan.changes, &plan.conflicting, policy == Policy::Theirs)?;
@@ -36,12 +39,18 @@ pub fn execute_plan(
     tables.extend(changes.tables());
     // Resolving a conflict can remove a row that others refer to, also where keys are not enforced.
     let checks_keys = guard.foreign_keys() || policy != Policy::Abort;
-    let watch = if guard.foreign_keys() { KeyWatch::begin(db, plan, &tables)? } else { None };
+    let resolves = checks_keys
+        && plan.resolves_constraints
+        && (policy != Policy::Abort || invalid_keys(db, &plan.tables, &tables)?.is_empty());
+    let watch = if guard.foreign_keys() && !resolves { KeyWatch::begin(db, plan, &tables)? } else { None };
     search::update::begin(db, &plan.searches)?;
     let [create_triggers, drop_triggers] = plan.temp_triggers();
     create_triggers.iter().try_for_each(|sql| db.execute_batch(sql))?;
-    let earlier =
-        if checks_keys && watch.is_none() { Violations::find(db, "main", &tables)? } else { Violations::default() };
+    let earlier = if checks_keys && !resolves && watch.is_none() {
+        Violations::find(db, "main", &tables)?
+    } else {
+        Violations::default()
+    };
     let mut engine = Engine::new(db, "main", Policy::Abort);
     engine.run(&plan.renumbering)?;
     if !engine.conflicts.is_empty() {
@@ -69,12 +78,14 @@ pub fn execute_plan(
             done => done?,
         }
     }
+    let mut rejected = Rejected::default();
     let passes = [(&changes, &plan.appended, policy), (&replayed, &plan.appended_replayed, reversed(policy))];
     for ((changes, appended, policy), rowids) in passes.into_iter().zip(&plan.rowids) {
         let mut engine = Engine::new(db, "main", policy);
         engine.rowids = rowids.as_ref();
         engine.reshaped = plan.reshaped.clone();
         engine.our_unique_indexes = &plan.our_unique_indexes;
+        engine.rejected = (resolves && policy != Policy::Abort).then_some(&mut rejected);
         engine.run(changes)?;
         engine.append(appended)?;
         applied.rows += engine.rows;
@@ -88,6 +99,10 @@ pub fn execute_plan(
     applied.rolled_back |= !engine.conflicts.is_empty();
     applied.conflicts.append(&mut engine.conflicts);
     drop(engine);
+    if resolves && !applied.rolled_back {
+        Integrity { db, plan, sides, policy, is_enforced: guard.foreign_keys() }
+            .restore(&changes, &rejected, applied)?;
+    }
     increment(db, plan, applied)?;
     drop_triggers.iter().try_for_each(|sql| db.execute_batch(sql))?;
     // A constraint of the losing side must not remove rows of the preferred side.
@@ -113,12 +128,18 @@ pub fn execute_plan(
         return Ok(None);
     }
     settings::finish(db, plan, policy)?;
+    if checks_keys {
+        applied.unchecked = invalid_keys(db, &plan.tables, &tables)?;
+    }
     let has_lost_rows = applied.conflicts.iter().any(|conflict| matches!(conflict.kind, Kind::Both | Kind::Constraint));
     if let Some(watch) = watch {
         let broken = watch.finish(db)?;
         applied.rolled_back = !broken.is_empty();
         applied.conflicts.extend(broken);
-    } else if guard.foreign_keys() || checks_keys && has_lost_rows {
+    } else if !resolves && (guard.foreign_keys() || checks_keys && has_lost_rows) {
+        // Without enforcement, the result may violate as many foreign keys as either side did.
+        let tolerated =
+            || Result::Ok(Violations::count(&to_snapshot(sides[0])?)?.max(Violations::count(&to_snapshot(sides[1])?)?));
         let broken = Violations::find(db, "main", &tables)?.since(&earlier.renamed(&plan.renamed));
         applied.rolled_back = !broken.is_empty() && (guard.foreign_keys() || Violations::count(db)? > tolerated()?);
         if applied.rolled_back {

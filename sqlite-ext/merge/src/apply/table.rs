@@ -23,7 +23,8 @@ impl<'c> Statements<'c> {
         Statements { db, known: HashMap::new() }
     }
 
-    fn bound<'s, 'v>(
+    /// Returns a statement with its parameters bound.
+    pub fn bound<'s, 'v>(
         &'s mut self,
         sql: &str,
         values: impl IntoIterator<Item = Value<'v>>,
@@ -108,7 +109,7 @@ pub struct TargetTable {
     rest: Vec<String>,
     /// The declared key's columns, if the changes are for rows with NULL in that key.
     pub null_key: Option<Vec<usize>>,
-    is_virtual: bool,
+    pub is_virtual: bool,
 }
 
 impl TargetTable {

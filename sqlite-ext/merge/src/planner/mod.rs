@@ -21,6 +21,7 @@
 mod bases;
 mod columns;
 mod descent;
+mod equal_constraints;
 mod key;
 mod later_writes;
 mod lineages;
@@ -57,7 +58,7 @@ use self::migrations::{Ancestor, Side};
 pub use self::plan::{Index, IndexStep, KeyCollision, MergePlan, Renumbered, SchemaObject, Statement};
 pub use self::renames::Rename;
 use self::renumbering::Renumbering;
-pub use self::renumbering::{Constraints, Reference};
+pub use self::renumbering::{Constraints, Reference, new_id};
 pub use self::rowids::{PreferredRowid, Rowids, rowid_name};
 use self::ruled_tables::LocalTables;
 pub use self::schema::in_main;
@@ -307,6 +308,8 @@ fn plan_from(
     }
     plan.rules = rules.clone();
     ruled_tables::check_rules(&mut plan, ours, policy)?;
+    plan.resolves_constraints = scope.is_none() && equal_constraints::has_equal_constraints(&schemas, &plan);
+    plan.with_moved_rows.extend((0..lineages.len()).filter(|&n| moves.has(n)).map(|n| lineages[n].name().to_owned()));
     let rowids = |snapshot, side: fn(&Lineage) -> Option<&SideTable>| {
         let pairs = lineages.iter().zip(&decisions);
         let tables =

@@ -152,7 +152,7 @@ impl Renumbering {
 }
 
 /// Returns the new value of a reference, in the storage class that its column has given it.
-fn new_id(ids: &Ids, value: &Value<'_>) -> Option<Value<'static>> {
+pub fn new_id(ids: &Ids, value: &Value<'_>) -> Option<Value<'static>> {
     match value {
         Value::Integer(id) => ids.get(id).map(|new| Value::Integer(*new)),
         Value::Real(id) if id.fract() == 0.0 => ids.get(&(*id as i64)).map(|new| Value::Real(*new as f64)),

@@ -27,7 +27,7 @@ impl ReusedKeys {
         if !schema.tables.iter().any(|table| has_keyword(&table.sql, "references")) {
             return Ok(keys);
         }
-        for ForeignKey { child, parent, columns } in ForeignKey::all(&to_snapshot(snapshot)?, "main")? {
+        for ForeignKey { child, parent, columns, .. } in ForeignKey::all(&to_snapshot(snapshot)?, "main")? {
             if let ([(from, Some(to))], Some(child), Some(parent)) =
                 (&columns[..], schema.table(&child), schema.table(&parent))
                 && parent.rowid_alias.is_some_and(|id| parent.columns[id].name.eq_ignore_ascii_case(to))

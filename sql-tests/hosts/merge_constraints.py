@@ -1,0 +1,201 @@
+"""With equal schemas, a policy resolves every violation of a constraint, and lists what has lost."""
+
+import contextlib
+import itertools
+import json
+import random
+import sqlite3
+
+from branching import SCALE, SEED, call, open_store, rows
+from following import fails, run_case, value
+
+NAMES = (f"b{n}" for n in itertools.count())
+
+
+def branch(db):
+    name = next(NAMES)
+    call(db, "branch_create", name)
+    db = open_store(branch=name)
+    db.executescript("PRAGMA foreign_keys = ON; PRAGMA synchronous = OFF")
+    return name, db
+
+
+def fork(root, setup):
+    first = branch(root)
+    first[1].executescript(f"BEGIN; {setup}; COMMIT")
+    return first, branch(first[1])
+
+
+def merge(db, source, options):
+    call(db, "merge", source, options)
+    assert rows(db, "PRAGMA foreign_key_check") == [] and value(db, "PRAGMA integrity_check") == "ok"
+    return db
+
+
+def merges(winner, loser):
+    """Yields the results of both directions of a merge, each on a temporary branch."""
+    for (_, db), (source, _), policy in (winner, loser, "ours"), (loser, winner, "theirs"):
+        name, merged = branch(db)
+        yield merge(merged, source, policy)
+        merged.close()
+        call(db, "branch_drop", name)
+
+
+def listed(db):
+    """Returns the texts that the conflicts have as values."""
+    records = [json.loads(text) for row in rows(db, "SELECT new, current FROM maniac_conflicts") for text in row if text]
+    return {field for record in records for field in record.values()}
+
+
+def family(child, grandchild="ON DELETE CASCADE"):
+    return f"""CREATE TABLE p(id PRIMARY KEY, code UNIQUE); INSERT INTO p VALUES (0, 'zero'), (1, 'one');
+        CREATE TABLE c(id PRIMARY KEY, p {child}); CREATE TABLE g(id PRIMARY KEY, c REFERENCES c {grandchild})"""
+
+
+DELETE, ADOPT = "DELETE FROM p WHERE id = 1", "INSERT INTO c VALUES ('c', 1), ('d', 1); INSERT INTO g VALUES ('g', 'd')"
+RENAME, BY_CODE = "UPDATE p SET code = 'uno' WHERE id = 1", "INSERT INTO c VALUES ('c', 'one')"
+TAGS = """CREATE TABLE p(id INTEGER PRIMARY KEY, name); CREATE UNIQUE INDEX u ON p(lower(name) DESC) WHERE name != '';
+    CREATE TABLE c(note, p REFERENCES p, PRIMARY KEY (note, p));
+    CREATE TABLE g(note, p, FOREIGN KEY (note, p) REFERENCES c)"""
+# The schema, the changes of both sides, and the merged rows of each table. No policy has a say.
+ACTIONS = [
+    (family("REFERENCES p ON DELETE CASCADE"), DELETE, ADOPT, "0,zero||"),
+    (family("REFERENCES p ON DELETE SET NULL"), DELETE, ADOPT, "0,zero|c,None d,None|g,d"),
+    (family("DEFAULT (1 - 1) REFERENCES p ON DELETE SET DEFAULT"), DELETE, ADOPT, "0,zero|c,0 d,0|g,d"),
+    (family("NOT NULL REFERENCES p ON DELETE SET NULL"), DELETE, ADOPT, "0,zero 1,one|c,1 d,1|g,d"),
+    (family("REFERENCES p"), DELETE, ADOPT, "0,zero 1,one|c,1 d,1|g,d"),
+    (family("REFERENCES p ON DELETE CASCADE", "ON DELETE RESTRICT"), DELETE, ADOPT, "0,zero 1,one|c,1 d,1|g,d"),
+    (family("REFERENCES p(code) ON UPDATE CASCADE"), RENAME, BY_CODE, "0,zero 1,uno|c,uno|"),
+    (family("REFERENCES p(code) ON DELETE CASCADE"), RENAME, BY_CODE, "0,zero 1,one|c,one|"),
+    (family("REFERENCES p ON UPDATE CASCADE").replace("UNIQUE", ""), "UPDATE p SET id = 7 WHERE id = 1", ADOPT, "0,zero 7,one|c,7 d,7|g,d"),
+    (family("REFERENCES p ON DELETE CASCADE"), "REPLACE INTO p VALUES (7, 'one')", ADOPT, "0,zero 7,one|c,7 d,7|g,d"),
+    ("CREATE TABLE p(id PRIMARY KEY, up REFERENCES p); INSERT INTO p VALUES (1, NULL), (2, 1), (3, 1)",
+     "DELETE FROM p", "INSERT INTO p VALUES (4, 2)", "1,None 2,1 4,2"),
+    ("CREATE TABLE p(id TEXT PRIMARY KEY COLLATE NOCASE); CREATE TABLE c(p REFERENCES p ON DELETE CASCADE);"
+     "CREATE INDEX i ON c(p COLLATE NOCASE); INSERT INTO p VALUES ('a'), (1)", "DELETE FROM p", "INSERT INTO c VALUES ('A'), (1)", "|"),
+]
+# The first side wins.
+CHOICES = [
+    (TAGS, "INSERT INTO p VALUES (1, 'x'); INSERT INTO c VALUES ('n', 1)",
+     "INSERT INTO p VALUES (2, 'X'); INSERT INTO c VALUES ('n', 2), ('m', 2); INSERT INTO g VALUES ('n', 2)", "1,x|m,1 n,1|n,1"),
+    (TAGS, "INSERT INTO p VALUES (1, 'x'), (2, 'y'); INSERT INTO c VALUES ('n', 1)",
+     "INSERT INTO p VALUES (1, 'y'), (2, 'x'); INSERT INTO c VALUES ('m', 1), ('m', 2), ('o', 1)", "1,x 2,y|m,1 m,2 n,1 o,2|"),
+    (family("REFERENCES p", "") + "; INSERT INTO c VALUES ('old', 1)", "INSERT INTO p VALUES (2, 'a'); INSERT INTO c VALUES ('a', 2)",
+     "INSERT INTO p VALUES (2, 'b'); UPDATE c SET p = 2; INSERT INTO c VALUES ('b', 2); INSERT INTO g VALUES ('g', 'b')",
+     "0,zero 1,one 2,a|a,2 old,1|"),
+    (family("REFERENCES p(code) ON UPDATE CASCADE"), "INSERT INTO p VALUES (2, 'uno')", f"{BY_CODE}; {RENAME}", "0,zero 1,one 2,uno|c,one|"),
+    ("CREATE TABLE p(id PRIMARY KEY, a, b, c, CHECK (a < b)); INSERT INTO p VALUES (1, 1, 9, 0)",
+     "UPDATE p SET a = 5", "UPDATE p SET b = 3, c = 1", "1,5,9,1"),
+    ("CREATE TABLE p(id PRIMARY KEY, a, b AS (lower(a)) UNIQUE); CREATE TABLE c(p REFERENCES p)",
+     "INSERT INTO p VALUES (1, 'A')", "INSERT INTO p VALUES (2, 'a'); INSERT INTO c VALUES (2)", "1,A,a|1"),
+]
+
+
+def examples():
+    root = open_store()
+    for setup, first, second, expected in ACTIONS + [(s, b, a, e) for s, a, b, e in ACTIONS] + CHOICES:
+        winner, loser = fork(root, setup)
+        winner[1].executescript(first)
+        loser[1].executescript(second)
+        fails(lambda db=winner[1], name=loser[0]: call(db, "merge", name), "'ours' or 'theirs' resolves")
+        for db in merges(winner, loser):
+            tables = [rows(db, f"SELECT * FROM {name}") for (name,) in rows(db, "SELECT name FROM sqlite_schema WHERE type = 'table'")]
+            found = "|".join(" ".join(sorted(",".join(map(str, row)) for row in table)) for table in tables)
+            assert found == expected and listed(db), (setup, first, second, found)
+
+
+def invalid_data():
+    """A side's own orphan is kept and listed, and an invalid foreign key is reported."""
+    (_, db), (name, other) = fork(open_store(), family("REFERENCES p ON DELETE CASCADE, q REFERENCES g(missing)"))
+    other.executescript("PRAGMA foreign_keys = OFF; INSERT INTO c VALUES ('own', 9, 1), ('new', 1, 1)")
+    db.executescript(f"PRAGMA foreign_keys = OFF; {DELETE}; PRAGMA foreign_keys = ON")
+    assert call(db, "merge", name, "ours")["unchecked"] == ["c(q) REFERENCES g"]
+    assert rows(db, "SELECT id FROM c") == [("own",)]
+    assert rows(db, "SELECT key ->> 'id', resolution FROM maniac_conflicts") == [("own", "replaced"), ("new", "omitted")]
+
+
+def cost():
+    """With indexes, the number of SQLite's instructions does not depend on the size of the tables."""
+    root, steps = open_store(), []
+    for size in 10, 20_000:
+        (_, db), (name, other) = fork(root, family("REFERENCES p ON DELETE CASCADE") + f""";
+            CREATE INDEX cp ON c(p); CREATE INDEX gc ON g(c);
+            WITH n(i) AS (SELECT 10 UNION ALL SELECT i + 1 FROM n LIMIT {size}) INSERT INTO p SELECT i, i FROM n;
+            INSERT INTO c SELECT id, id FROM p; INSERT INTO g SELECT id, id FROM p""")
+        db.executescript(ADOPT + "; INSERT INTO p VALUES (2, 'x'); INSERT INTO c VALUES ('x', 2)")
+        other.executescript(DELETE + "; INSERT INTO p VALUES (3, 'x')")
+        steps.append([])
+        db.set_progress_handler(lambda: steps[-1].append(1), 1)
+        assert call(db, "merge", name, "theirs")["conflicts"] == 4
+    assert 0 < len(steps[1]) < 2 * len(steps[0]), [len(counted) for counted in steps]
+
+
+def random_schema(rng):
+    """Each row has a `mark` that identifies it, and a `note` that is never written twice."""
+    tables, parents = [], []
+    for n in range(3):
+        key = rng.choice(["id", "id", "id", "id, a", "x, y", None])
+        unique = rng.sample(["a", "a, b", "x, b", "y"], rng.randrange(3))
+        parents += [(f"t{n}", columns) for columns in [key, key, *unique] if columns]
+        parts = [f"PRIMARY KEY ({key})"] * bool(key) + [f"UNIQUE ({columns})" for columns in unique]
+        parts += rng.sample(["CHECK (a <= b + 1)", "CHECK (x NOT NULL)", "CHECK (x != y)"], rng.randrange(2))
+        tables.append((parts, "WITHOUT ROWID" if key and rng.random() < 0.3 else ""))
+        for column in rng.sample("xy", rng.randrange(bool(n), 3)) if parents else []:
+            parent, to = rng.choice(parents)
+            actions = rng.choices(["CASCADE", "CASCADE", "SET NULL", "SET DEFAULT", "RESTRICT", "NO ACTION"], k=2)
+            parts.append(f"FOREIGN KEY ({column}{', b' * (',' in to)}) REFERENCES {parent}({to}) ON DELETE {actions[0]} ON UPDATE {actions[1]}")
+    return ";".join(
+        f"CREATE TABLE t{n}({', '.join(['id INTEGER, a INT, b INT, x INT DEFAULT 1, y INT, mark, note', *parts])}) {options}"
+        + f"; CREATE INDEX x{n} ON t{n}(x); CREATE INDEX y{n} ON t{n}(y)" * rng.randrange(2)
+        for n, (parts, options) in enumerate(tables)
+    )
+
+
+def write_randomly(rng, db, weights):
+    def number():
+        return rng.choice([1, 2, 3, 4, 5, "NULL"])
+
+    db.execute("BEGIN")
+    for _ in range(100):
+        table, text = f"t{rng.randrange(3)}", f"'{rng.getrandbits(48):x}'"
+        row = f"mark = (SELECT mark FROM {table} ORDER BY mark LIMIT 1 OFFSET {rng.randrange(8)})"
+        statements = [
+            f"INSERT INTO {table} VALUES ({rng.randrange(1, 9)}, {number()}, {rng.randrange(1, 4)}, {number()}, {number()}, {text}, {text})",
+            f"UPDATE {table} SET {rng.choice(['id', *'abxy'])} = {number()} WHERE {row}",
+            f"UPDATE {table} SET note = {text} WHERE {row}",
+            f"DELETE FROM {table} WHERE {row}",
+        ]
+        db.execute("SAVEPOINT s")
+        with contextlib.suppress(sqlite3.IntegrityError):
+            db.execute(rng.choices(statements, weights)[0])
+        # SQLite's actions can leave orphans if foreign keys overlap.
+        if rows(db, "PRAGMA foreign_key_check"):
+            db.execute("ROLLBACK TO s")
+    db.execute("COMMIT")
+
+
+def notes(db):
+    return {note for n in range(3) for (note,) in rows(db, f"SELECT note FROM t{n}")}
+
+
+def random_constraints():
+    root, reasons = open_store(), set()
+    for seed in range(SEED, SEED + 40 * SCALE):
+        rng = random.Random(seed)
+        schema, winner = random_schema(rng), branch(root)
+        print(seed, schema)
+        winner[1].executescript(schema)
+        write_randomly(rng, winner[1], [1, 0, 0, 0])
+        base, loser = notes(winner[1]), branch(winner[1])
+        for _, db in winner, loser:
+            write_randomly(rng, db, [rng.choice([2, 12]), 4, 1, rng.choice([0.3, 2])])
+        one, other = notes(winner[1]), notes(loser[1])
+        for db in merges(winner, loser) if seed % 3 else [merge(winner[1], loser[0], rng.choice(["ours", "theirs"]) + ", renumber")]:
+            missing = ((one | other) - base | one & other) - notes(db) - listed(db)
+            assert not missing, (seed, missing)
+            reasons |= {reason for (reason,) in rows(db, "SELECT reason FROM maniac_conflicts WHERE reason NOT NULL")}
+    for outcome in "is united", "deletion is withdrawn", "the row is deleted", "loses its reference":
+        assert any(outcome in reason for reason in reasons), outcome
+
+
+run_case(globals())

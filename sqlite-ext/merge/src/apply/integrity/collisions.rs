@@ -1,0 +1,81 @@
+//! Keeps the children of a row that has lost its primary key from attaching to the winning row.
+
+use std::collections::HashSet;
+
+use rusqlite::Result;
+
+use super::placement::Edits;
+use super::resolver::Resolver;
+use super::row::{Row, RowKey};
+use super::suspects::Orphan;
+use crate::planner::KeyCollision;
+
+impl<'m> Resolver<'m> {
+    /// Moves such children to the row that has a unique key of their parent, or else detaches them.
+    pub fn separate_collisions(&mut self, collisions: &[KeyCollision]) -> Result<()> {
+        let (mut lost_rows, mut lost_keys) = (Vec::new(), HashSet::new());
+        for KeyCollision { our_table, key, .. } in collisions {
+            let Some(relation) = self.model.relation(our_table) else { continue };
+            let columns = Vec::from_iter(relation.table.key.iter().map(|part| part.column));
+            let row = Row::new(relation).with(&columns, key.clone());
+            if self.model.keys_to(relation).next().is_some()
+                && let Some(lost) = self.side(self.winner.other()).get(&row)?
+            {
+                let survivor = self.merged.duplicates(&lost, 1)?.into_iter().next();
+                lost_keys.extend(survivor.as_ref().is_none_or(|row| row.key() != lost.key()).then(|| lost.key()));
+                lost_rows.push((lost, survivor));
+            }
+        }
+        // A unique key that includes such a reference does not show that two rows are the same.
+        for replacement in std::mem::take(&mut self.replaced) {
+            if replacement.from.key() == replacement.to.key() || !self.refers_to_any(&replacement.from, &lost_keys)? {
+                self.replaced.push(replacement);
+            }
+        }
+        let (mut edits, mut strays) = (Edits::new(), Vec::new());
+        for (lost, mut survivor) in lost_rows {
+            if self.refers_to_any(&lost, &lost_keys)? {
+                survivor = None;
+                lost_keys.insert(lost.key());
+            }
+            for key in self.model.keys_to(lost.relation) {
+                let values = survivor.as_ref().and_then(|row| row.complete(&key.to));
+                if values == lost.complete(&key.to) {
+                    continue;
+                }
+                for row in self.children_of_lost(key, &lost)? {
+                    let is_writable = !key.from.iter().any(|&n| row.relation.is_generated(n));
+                    if !values.clone().is_some_and(|values| is_writable && self.redirect(&mut edits, key, &row, values))
+                    {
+                        strays.push(Orphan { key, row });
+                    }
+                }
+            }
+        }
+        self.collided = lost_keys;
+        for Orphan { key, row } in strays {
+            if let Some(row) = self.merged.get(&row)? {
+                self.detach(&Orphan { key, row }, "has lost its key to another row")?;
+            }
+        }
+        for mut edit in edits.into_values() {
+            if let Some(now) = self.merged.get(&edit.from)? {
+                let columns = edit.from.differences(&edit.to);
+                (edit.to, edit.from) = (now.with(&columns, edit.to.pick(&columns)), now);
+                self.replace(edit)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if a row of the losing side refers to one of these rows of that side.
+    pub fn refers_to_any(&self, row: &Row<'m>, parents: &HashSet<RowKey<'m>>) -> Result<bool> {
+        for key in self.model.keys_from(row.relation).filter(|_| !parents.is_empty()) {
+            let parent = self.side(self.winner.other()).parent(self.model, key, row)?;
+            if parent.is_some_and(|parent| parents.contains(&parent.key())) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,73 @@
+//! Makes the merged rows satisfy the constraints that both sides have, so that a policy always
+//! finishes. See docs/design/124-resolving-constraints.md.
+//!
+//! ```text
+//! changes that a constraint rejects ── placement ──┐ united or withdrawn rows
+//! keys that both sides inserted ────── collisions ─┤ their references
+//! changed keys and references ──────── suspects ───┴─ orphans: actions, or withdrawn deletions
+//! ```
+//!
+//! Every write is a plain INSERT, UPDATE or DELETE of one row, so TEMP triggers see all of them.
+
+mod collisions;
+mod model;
+mod orphans;
+mod placement;
+mod resolver;
+mod row;
+mod state;
+mod suspects;
+
+use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_store::Snapshot;
+use rusqlite::Connection;
+
+use self::model::Model;
+use self::resolver::Resolver;
+use self::state::State;
+use self::suspects::Suspects;
+use super::engine::Rejected;
+use crate::conflict::Policy;
+use crate::error::Result;
+use crate::outcome::Applied;
+use crate::planner::MergePlan;
+use crate::spool::Spool;
+
+/// A merge whose changes have been applied, as far as the constraints of their tables allow.
+pub struct Integrity<'m> {
+    pub db: &'m Connection,
+    pub plan: &'m MergePlan,
+    /// Our side and their side.
+    pub sides: [&'m Snapshot; 2],
+    pub policy: Policy,
+    /// True if the connection enforces foreign keys.
+    pub is_enforced: bool,
+}
+
+impl Integrity<'_> {
+    /// Resolves the violations that `changes` have caused. `Abort` only lists them.
+    pub fn restore(&self, changes: &Spool, rejected: &Rejected, applied: &mut Applied) -> Result<()> {
+        let Integrity { db, plan, policy, .. } = *self;
+        let model = Model::read(db, &plan.tables)?;
+        let (merged, mut suspects) = (State::new(db), Suspects::default());
+        for changes in [changes, &plan.appended] {
+            suspects.add_changes(&model, &merged, changes)?;
+        }
+        let orphans = suspects.take_orphans(&model, &merged)?;
+        if orphans.is_empty() && plan.collisions.is_empty() && rejected.changes.rows() + rejected.appended.rows() == 0 {
+            return Ok(());
+        }
+        let (ours, theirs) = (to_snapshot(self.sides[0])?, to_snapshot(self.sides[1])?);
+        let sides = [State::of_side(&ours, &model, &plan.renumbered)?, State::of_side(&theirs, &model, &[])?];
+        let mut resolver = Resolver::new(&model, plan, State::new(db), sides, policy)?;
+        if policy == Policy::Abort {
+            resolver.list_orphans(&orphans)?;
+        } else {
+            orphans.iter().for_each(|orphan| resolver.suspects.add_orphan(orphan));
+            resolver.place_rejected(rejected)?;
+            resolver.separate_collisions(&plan.collisions)?;
+            resolver.resolve_orphans(self.is_enforced)?;
+        }
+        Ok(resolver.finish(applied)?)
+    }
+}

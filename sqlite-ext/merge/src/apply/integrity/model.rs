@@ -1,0 +1,192 @@
+//! Reads the constraints of the merged tables.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use maniac_sqlite_format::{Generated, Schema, Table, TableKind, Token, quote_identifier, tokens};
+use maniac_sqlite_host::{ForeignKey, ReferentialAction};
+use rusqlite::{Connection, Result};
+
+use crate::planner::rowid_name;
+
+const UNIQUE_TERMS: &str = "SELECT (SELECT sql FROM main.sqlite_schema WHERE type = 'index' AND name = i.name \
+     AND (i.partial OR x.name ISNULL)), x.seqno, x.name, x.coll \
+     FROM main.pragma_index_list(?1, 'main') i, main.pragma_index_xinfo(i.name, 'main') x \
+     WHERE i.\"unique\" AND x.key ORDER BY i.origin != 'pk', i.name, x.seqno";
+
+/// The ordinary tables and the foreign keys between them.
+pub struct Model {
+    /// By lower-case name.
+    relations: BTreeMap<String, Relation>,
+    pub references: Vec<Reference>,
+}
+
+/// A table with its constraints.
+pub struct Relation {
+    pub table: Arc<Table>,
+    /// The name of the rowid, if the table has one that is not a column.
+    pub rowid: Option<&'static str>,
+    /// The unique keys, beginning with the primary key.
+    pub unique_keys: Vec<UniqueKey>,
+    /// The columns of each constraint, and those that each generated column depends on.
+    pub constrained: Vec<Vec<usize>>,
+}
+
+#[derive(Default)]
+pub struct UniqueKey {
+    /// The SQL of each indexed column or expression, with its collation.
+    pub terms: Vec<String>,
+    /// The condition of a partial index.
+    pub filter: Option<String>,
+}
+
+/// A foreign key.
+pub struct Reference {
+    /// The index in [`Model::references`].
+    pub id: usize,
+    pub child: String,
+    pub parent: String,
+    /// The referring columns.
+    pub from: Vec<usize>,
+    /// The referenced columns.
+    pub to: Vec<usize>,
+    pub on_delete: ReferentialAction,
+    pub on_update: ReferentialAction,
+}
+
+impl Model {
+    /// Leaves out the foreign keys whose parent table or parent columns do not exist.
+    pub fn read(db: &Connection, schema: &Schema) -> Result<Model> {
+        let (mut model, mut terms) =
+            (Model { relations: BTreeMap::new(), references: Vec::new() }, db.prepare(UNIQUE_TERMS)?);
+        for table in schema.tables.iter().filter(|table| table.kind == TableKind::Ordinary) {
+            model.relations.insert(table.name.to_ascii_lowercase(), Relation::read(table, &mut terms)?);
+        }
+        for key in ForeignKey::all(db, "main")? {
+            let Some(reference) = model.reference(&key) else {
+                tracing::warn!(table = key.child, parent = key.parent, "cannot check an invalid foreign key");
+                continue;
+            };
+            for (table, columns) in [(&key.child, &reference.from), (&key.parent, &reference.to)] {
+                let relation = model.relations.entry(table.to_ascii_lowercase());
+                relation.and_modify(|relation| relation.constrained.push(columns.clone()));
+            }
+            model.references.push(reference);
+        }
+        Ok(model)
+    }
+
+    fn reference(&self, key: &ForeignKey) -> Option<Reference> {
+        let (child, parent) = (&self.relation(&key.child)?.table, &self.relation(&key.parent)?.table);
+        let pairs = key.columns.iter().map(|(from, to)| position(child, from).zip(position(parent, to.as_ref()?)));
+        let (from, to) = pairs.collect::<Option<_>>()?;
+        let (id, child, parent) = (self.references.len(), child.name.clone(), parent.name.clone());
+        Some(Reference { id, child, parent, from, to, on_delete: key.on_delete, on_update: key.on_update })
+    }
+
+    pub fn relation(&self, name: &str) -> Option<&Relation> {
+        self.relations.get(&name.to_ascii_lowercase())
+    }
+
+    /// Returns the child table and the parent table of a foreign key.
+    pub fn ends(&self, key: &Reference) -> [&Relation; 2] {
+        [&key.child, &key.parent].map(|name| &self.relations[&name.to_ascii_lowercase()])
+    }
+
+    pub fn keys_from(&self, child: &Relation) -> impl Iterator<Item = &Reference> {
+        self.references.iter().filter(|key| key.child == child.table.name)
+    }
+
+    pub fn keys_to(&self, parent: &Relation) -> impl Iterator<Item = &Reference> {
+        self.references.iter().filter(|key| key.parent == parent.table.name)
+    }
+}
+
+impl Relation {
+    fn read(table: &Arc<Table>, terms: &mut rusqlite::Statement<'_>) -> Result<Relation> {
+        let alias = table.rowid_alias.map(|n| vec![quote_identifier(&table.columns[n].name)]);
+        let mut unique_keys = Vec::from_iter(alias.map(|terms| UniqueKey { terms, filter: None }));
+        for term in terms.query_map([&table.name], |row| row.try_into())? {
+            let (sql, n, name, collation): (Option<String>, u16, Option<String>, String) = term?;
+            let written = sql.as_deref().and_then(parse_index).unwrap_or_default();
+            unique_keys.extend((n == 0).then(|| UniqueKey { terms: Vec::new(), filter: written.filter }));
+            let term = name.map(|name| quote_identifier(&name)).or(written.terms.into_iter().nth(n.into()));
+            let term = format!("({}) COLLATE {}", term.unwrap_or_default(), quote_identifier(&collation));
+            unique_keys.last_mut().expect("a key begins with its first term").terms.push(term);
+        }
+        let columns =
+            |tokens: &[Token<'_>]| Vec::from_iter(tokens.iter().filter_map(|token| position(table, &token.unquoted())));
+        let definition = tokens(&table.sql).unwrap_or_default();
+        let expressions = (0..definition.len()).filter(|&n| definition[n].is_any(&["check", "as"]));
+        let mut constrained =
+            Vec::from_iter(expressions.map(|n| columns(list(&definition[n + 1..]).0.first().unwrap_or(&&[][..]))));
+        for UniqueKey { terms, filter } in &unique_keys {
+            constrained
+                .push(terms.iter().chain(filter).flat_map(|sql| columns(&tokens(sql).unwrap_or_default())).collect());
+        }
+        let rowid = rowid_name([&**table]).filter(|_| !table.without_rowid && table.rowid_alias.is_none());
+        Ok(Relation { table: table.clone(), rowid, unique_keys, constrained })
+    }
+
+    /// Returns the table's name for SQL.
+    pub fn quoted(&self) -> String {
+        format!("main.{}", quote_identifier(&self.table.name))
+    }
+
+    /// Returns a column's name for SQL.
+    pub fn column(&self, n: usize) -> String {
+        quote_identifier(&self.table.columns[n].name)
+    }
+
+    pub fn is_generated(&self, n: usize) -> bool {
+        self.table.columns[n].generated != Generated::No
+    }
+
+    /// Returns the columns that are not generated.
+    pub fn writable(&self) -> impl Iterator<Item = usize> {
+        (0..self.table.columns.len()).filter(|&n| !self.is_generated(n))
+    }
+
+    /// Divides columns into groups, so that no constraint has columns of two groups.
+    pub fn independent_groups(&self, columns: Vec<usize>) -> Vec<Vec<usize>> {
+        let mut groups = Vec::from_iter(columns.into_iter().map(|n| vec![n]));
+        for constraint in &self.constrained {
+            let joined = groups.extract_if(.., |group| group.iter().any(|n| constraint.contains(n)));
+            let joined = Vec::from_iter(joined.flatten());
+            groups.extend((!joined.is_empty()).then_some(joined));
+        }
+        groups
+    }
+}
+
+fn position(table: &Table, column: &str) -> Option<usize> {
+    table.columns.iter().position(|known| known.name.eq_ignore_ascii_case(column))
+}
+
+/// Returns the items of the first list in parentheses, and the tokens after it.
+fn list<'l, 't>(tokens: &'l [Token<'t>]) -> (Vec<&'l [Token<'t>]>, &'l [Token<'t>]) {
+    let (mut items, mut depth, mut start) = (Vec::new(), 0, 0);
+    for (n, token) in tokens.iter().enumerate() {
+        if depth == 1 && (token.is_sign(",") || token.is_sign(")")) {
+            items.push(&tokens[start..n]);
+            start = n + 1;
+            if token.is_sign(")") {
+                break;
+            }
+        } else if depth == 0 {
+            start = n + 1;
+        }
+        depth += i32::from(token.is_sign("(")) - i32::from(token.is_sign(")"));
+    }
+    (items, &tokens[start..])
+}
+
+fn parse_index(sql: &str) -> Option<UniqueKey> {
+    let text = |tokens: &[Token<'_>]| {
+        let last = tokens.iter().rfind(|token| !token.is_any(&["asc", "desc"]))?;
+        Some(sql[tokens[0].start..last.end()].to_owned())
+    };
+    let tokens = tokens(sql)?;
+    let (terms, rest) = list(&tokens);
+    Some(UniqueKey { terms: terms.into_iter().map(text).collect::<Option<_>>()?, filter: rest.get(1..).and_then(text) })
+}

@@ -1,0 +1,267 @@
+//! Resolves foreign keys as if the parent row had been changed last: its children get the declared
+//! action, and if one of them forbids the change, the change is withdrawn.
+
+use std::collections::HashSet;
+
+use maniac_base::Value;
+use maniac_sqlite_host::ReferentialAction::{self, Cascade, Restrict, SetDefault, SetNull};
+use rusqlite::Result;
+
+use super::model::Reference;
+use super::placement::Edits;
+use super::resolver::{Replacement, Resolver, Side};
+use super::row::Row;
+use super::state::State;
+use super::suspects::Orphan;
+use crate::conflict::{Conflict, Kind, Resolution};
+
+/// An orphan whose parent row one side has deleted, or has given another key.
+struct Case<'m> {
+    orphan: Orphan<'m>,
+    /// The side that still has the parent row.
+    side: Side,
+    /// The parent row on that side.
+    parent: Row<'m>,
+    /// The parent row in the merge, if it has another key there.
+    changed: Option<Row<'m>>,
+}
+
+impl<'m> Resolver<'m> {
+    /// Lists the new orphans as unresolved conflicts.
+    pub fn list_orphans(&mut self, orphans: &[Orphan<'m>]) -> Result<()> {
+        for orphan in orphans {
+            if !self.is_orphan_on(Side::Ours, orphan)? {
+                self.conflicts.push(conflict(orphan));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_orphan_on(&self, side: Side, Orphan { key, row }: &Orphan<'m>) -> Result<bool> {
+        Ok(self.side(side).is_orphan(self.model, key, row)? && self.has_reference(side, key, row)?)
+    }
+
+    /// Returns the orphan as it is now, unless it has been resolved or has another reference.
+    fn refreshed(&self, Orphan { key, row }: &Orphan<'m>) -> Result<Option<Orphan<'m>>> {
+        let Some(row) = self.merged.get(row)?.filter(|now| now.pick(&key.from) == row.pick(&key.from)) else {
+            return Ok(None);
+        };
+        Ok(self.merged.is_orphan(self.model, key, &row)?.then_some(Orphan { key, row }))
+    }
+
+    /// Resolves all orphans but those that a side has too. `lists_theirs` reports their side's.
+    pub fn resolve_orphans(&mut self, lists_theirs: bool) -> Result<()> {
+        let mut tolerated = HashSet::new();
+        while !self.conflicts.iter().any(Conflict::is_unresolved) {
+            self.propagate()?;
+            let mut orphans = Vec::new();
+            for orphan in self.suspects.take_orphans(self.model, &self.merged)? {
+                let id = (orphan.key.id, orphan.row.key());
+                if tolerated.contains(&id) || self.is_orphan_on(Side::Ours, &orphan)? {
+                    tolerated.insert(id);
+                } else if self.is_orphan_on(Side::Theirs, &orphan)? {
+                    tolerated.insert(id);
+                    let reason = Some("the row violates its foreign key in the source too, and is kept".into());
+                    let kept = Conflict { reason, resolution: Resolution::Replaced, ..conflict(&orphan) };
+                    self.conflicts.extend(lists_theirs.then_some(kept));
+                } else {
+                    self.suspects.add_orphan(&orphan);
+                    orphans.push(orphan);
+                }
+            }
+            if orphans.is_empty() {
+                break;
+            }
+            let mut cases = Vec::new();
+            for orphan in &orphans {
+                cases.extend(self.examine(orphan)?);
+            }
+            // Actions come last, because a redirected row may no longer need one.
+            if cases.len() == orphans.len() {
+                self.follow_or_withdraw(&cases)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds out what has happened to an orphan's parent. Resolves the orphan, unless that takes a
+    /// referential action.
+    fn examine(&mut self, orphan: &Orphan<'m>) -> Result<Option<Case<'m>>> {
+        self.propagate()?;
+        let Some(orphan) = self.refreshed(orphan)? else { return Ok(None) };
+        let Orphan { key, ref row } = orphan;
+        let Some((side, parent)) = self.former_parent(&orphan)? else {
+            return self.detach(&orphan, "is not in the merge").map(|()| None);
+        };
+        let changed = if self.has_common_key(&parent)? { self.merged.get(&parent)? } else { None };
+        let successor = match &changed {
+            Some(changed) => (key.on_update == Cascade).then(|| changed.clone()),
+            None => self.successor(key, side, &parent)?,
+        };
+        let mut edits = Edits::new();
+        if let Some(values) = successor.and_then(|successor| successor.complete(&key.to))
+            && self.redirect(&mut edits, key, row, values.clone())
+        {
+            let reason = format!("its parent row in \"{}\" has another key now, and the row follows it", key.parent);
+            self.report(Kind::ForeignKey, side, Some(row), Some(&row.with(&key.from, values)), reason)?;
+            return edits.into_values().try_for_each(|edit| self.replace(edit)).map(|()| None);
+        }
+        Ok(Some(Case { orphan, side, parent, changed }))
+    }
+
+    /// Returns the row that an orphan has referred to, unless that row cannot be kept.
+    fn former_parent(&self, Orphan { key, row }: &Orphan<'m>) -> Result<Option<(Side, Row<'m>)>> {
+        let first = if self.has_reference(self.winner, key, row)? { self.winner } else { self.winner.other() };
+        for side in [first, first.other()] {
+            if let Some(parent) = self.side(side).parent(self.model, key, row)? {
+                let is_lost = self.discarded.contains_key(&parent.key()) || self.collided.contains(&parent.key());
+                return Ok((side == self.winner || !is_lost).then_some((side, parent)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the new row that stands for a missing row of `side`. It has a unique key of that row,
+    /// as after an earlier merge, or is evidently that row under another primary key.
+    fn successor(&self, key: &Reference, side: Side, missing: &Row<'m>) -> Result<Option<Row<'m>>> {
+        let (relation, mut candidates) = (missing.relation, self.merged.duplicates(missing, 0)?);
+        let others = Vec::from_iter(relation.writable().filter(|&n| relation.table.key_position(n) == 0));
+        let is_set =
+            |&n: &usize| ![Value::Null, relation.table.columns[n].default_value()].contains(&missing.values[n]);
+        if candidates.is_empty() && key.on_update == Cascade && others.iter().any(is_set) {
+            let alike = |state: &State<'_>| state.find(relation, &others, &missing.pick(&others));
+            candidates = alike(&self.merged)?;
+            if candidates.len() != 1 || alike(self.side(side))?.len() != 1 {
+                return Ok(None);
+            }
+        }
+        let Some(row) = candidates.into_iter().next() else { return Ok(None) };
+        Ok(self.version(side, &row)?.is_none().then_some(row))
+    }
+
+    /// Follows the actions of all cases. If some are forbidden, withdraws only their causes instead,
+    /// because that may give the other orphans their parents back.
+    fn follow_or_withdraw(&mut self, cases: &[Case<'m>]) -> Result<()> {
+        let (listed, mut blockers) = (self.conflicts.len(), Vec::new());
+        self.merged.execute("SAVEPOINT maniac_actions")?;
+        for (n, case) in cases.iter().enumerate() {
+            blockers.extend(self.follow(case)?.into_iter().map(|blocker| (n, blocker)));
+        }
+        let mut forbidden = Vec::new();
+        for (n, blocker) in blockers {
+            // Another action may have deleted the row that was in the way.
+            if forbidden.last() != Some(&n) && self.refreshed(&blocker)?.is_some() {
+                forbidden.push(n);
+            }
+        }
+        if !forbidden.is_empty() {
+            self.merged.execute("ROLLBACK TO maniac_actions")?;
+            self.conflicts.truncate(listed);
+        }
+        self.merged.execute("RELEASE maniac_actions")?;
+        for n in forbidden {
+            if let Some(case) = self.examine(&cases[n].orphan)? {
+                self.withdraw(&case)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Follows the action of a case through all descendants, and returns the rows that forbid it.
+    fn follow(&mut self, case: &Case<'m>) -> Result<Vec<Orphan<'m>>> {
+        let (mut queue, mut blockers) = (vec![(case.orphan.clone(), case.changed.is_none())], Vec::new());
+        while let Some((orphan, is_deleted)) = queue.pop() {
+            let Some(orphan) = self.refreshed(&orphan)? else { continue };
+            let Orphan { key, ref row } = orphan;
+            let (action, event) =
+                if is_deleted { (key.on_delete, "is deleted") } else { (key.on_update, "has another key") };
+            if self.pinned.contains(&row.key()) {
+                blockers.push(orphan);
+            } else if is_deleted && action == Cascade {
+                self.delete(row)?;
+                self.report_orphan(&orphan, case.side, None, event)?;
+                for key in self.model.keys_to(row.relation) {
+                    let children = self.merged.children(self.model, key, &row.pick(&key.to))?;
+                    queue.extend(children.into_iter().map(|row| (Orphan { key, row }, true)));
+                }
+            } else if let Some(reset) = self.reset(&orphan, action)? {
+                self.report_orphan(&orphan, case.side, Some(&reset), event)?;
+            } else {
+                blockers.push(orphan);
+            }
+        }
+        Ok(blockers)
+    }
+
+    /// Follows SET NULL or SET DEFAULT, and returns the row if the constraints allow that.
+    fn reset(&mut self, Orphan { key, row }: &Orphan<'m>, action: ReferentialAction) -> Result<Option<Row<'m>>> {
+        let reset = match action {
+            SetNull => row.with(&key.from, vec![Value::Null; key.from.len()]),
+            SetDefault => row.with(&key.from, self.merged.defaults(row.relation, &key.from)?),
+            Cascade | Restrict => return Ok(None),
+        };
+        if self.merged.is_orphan(self.model, key, &reset)? {
+            return Ok(None);
+        }
+        Ok(self.update(row, &reset)?.ok())
+    }
+
+    /// Gives an orphan its parent row back. If a constraint forbids that too, the policy decides.
+    fn withdraw(&mut self, Case { orphan, side, parent, changed }: &Case<'m>) -> Result<()> {
+        let key = orphan.key;
+        let may_restore = self.restored.insert((key.id, parent.key()))
+            && (*side == self.winner || !self.refers_to_any(parent, &self.collided)?);
+        let restored = match changed {
+            _ if !may_restore => None,
+            Some(changed) => self.update(changed, &changed.with(&key.to, parent.pick(&key.to)))?.ok(),
+            None => self.insert(parent)?.ok(),
+        };
+        let restored = match restored {
+            None if *side == self.winner => {
+                changed.iter().try_for_each(|changed| self.delete(changed))?;
+                self.impose(parent)?.inspect(|row| _ = self.pinned.insert(row.key()))
+            }
+            None => return self.detach(orphan, "cannot be restored"),
+            restored => restored,
+        };
+        let change = if changed.is_some() { "the change of its key" } else { "its deletion" };
+        let reason =
+            format!("row {} of \"{}\" needs the row, so {change} is withdrawn", orphan.row.key_json(), key.child);
+        self.report(Kind::ForeignKey, side.other(), changed.as_ref(), restored.as_ref(), reason)?;
+        self.replaced.extend(changed.clone().zip(restored).map(|(from, to)| Replacement { from, to }));
+        Ok(())
+    }
+
+    /// Withdraws a reference of the losing side. The row gets the reference that it has on the winning
+    /// side. A row that is missing there is reset if its foreign key says so, and else deleted.
+    pub fn detach(&mut self, orphan: &Orphan<'m>, event: &str) -> Result<()> {
+        let Orphan { key, row } = orphan;
+        let kept = match self.version(self.winner, row)? {
+            Some(_) if !self.visit(row) => return Ok(()),
+            Some(preferred) => {
+                let is_generated = key.from.iter().any(|&n| row.relation.is_generated(n));
+                let columns = if is_generated { row.differences(&preferred) } else { key.from.clone() };
+                let to = row.with(&columns, preferred.pick(&columns));
+                self.replace(Replacement { from: row.clone(), to: to.clone() })?;
+                Some(to)
+            }
+            None => self.reset(orphan, key.on_delete)?,
+        };
+        if kept.is_none() {
+            self.delete(row)?;
+            self.discard(row, None);
+        }
+        self.report_orphan(orphan, self.winner.other(), kept.as_ref(), event)
+    }
+
+    fn report_orphan(&mut self, orphan: &Orphan<'m>, side: Side, kept: Option<&Row<'m>>, event: &str) -> Result<()> {
+        let outcome = if kept.is_some() { "loses its reference" } else { "is deleted" };
+        let reason = format!("its parent row in \"{}\" {event}, so the row {outcome}", orphan.key.parent);
+        self.report(Kind::ForeignKey, side, Some(&orphan.row), kept, reason)
+    }
+}
+
+fn conflict(Orphan { key, row }: &Orphan<'_>) -> Conflict {
+    let (new, current) = (Some(row.json()), Some(format!("refers to no row of {}", key.parent)));
+    Conflict { new, current, ..Conflict::new(Kind::ForeignKey, &key.child, row.key_json(), None) }
+}

@@ -1,0 +1,167 @@
+//! Resolves UNIQUE and CHECK constraints. A rejected row that the winning side has falls back to
+//! that side's values. Any other row is united with the row that has its unique key.
+
+use std::collections::BTreeMap;
+
+use maniac_changeset::{Op, Target};
+use rusqlite::Result;
+
+use super::model::Reference;
+use super::resolver::{Replacement, Resolver, Side};
+use super::row::{Row, RowKey, Values, encoded};
+use crate::apply::engine::Rejected;
+use crate::conflict::{Conflict, Kind};
+use crate::spool::each;
+
+/// Changes of references that are made together, because their parents may have exchanged keys.
+pub type Edits<'m> = BTreeMap<RowKey<'m>, Replacement<'m>>;
+
+impl<'m> Resolver<'m> {
+    /// Applies as much of the rejected changes as the constraints allow.
+    pub fn place_rejected(&mut self, rejected: &Rejected) -> crate::error::Result<()> {
+        for (spool, keeps_rowid) in [(&rejected.changes, true), (&rejected.appended, false)] {
+            let (bytes, mut changes) = (spool.select(&mut |_, _| true)?, Vec::new());
+            each(&bytes, |header, change| changes.push((header, change)))?;
+            for (header, change) in changes {
+                let Some((relation, new)) = self.model.relation(Target::of(&header).table).zip(change.new) else {
+                    self.conflicts
+                        .push(Conflict::of_virtual_table(header.name, "a constraint rejects its merged rows"));
+                    continue;
+                };
+                let mut row = Row::new(relation).overlaid(change.keyed());
+                if change.op == Op::Update
+                    && let Some(now) = self.merged.get(&row)?
+                {
+                    self.delete(&now)?;
+                    row = now.overlaid(new);
+                }
+                // A changeset lacks the generated columns.
+                if let Some(theirs) = self.version(Side::Theirs, &row)? {
+                    let generated = Vec::from_iter((0..row.values.len()).filter(|&n| relation.is_generated(n)));
+                    row = row.with(&generated, theirs.pick(&generated));
+                }
+                let to = Row { rowid: row.rowid.filter(|_| keeps_rowid), ..row.clone() };
+                self.unplaced.push_back(Replacement { from: row, to });
+            }
+        }
+        Ok(self.place_all()?)
+    }
+
+    fn place_all(&mut self) -> Result<()> {
+        while let Some(Replacement { from, to }) = self.unplaced.pop_front() {
+            let stored = match self.insert(&to)? {
+                Ok(stored) => Some(stored),
+                Err(violation) => self.place(&from, &to, &violation)?,
+            };
+            self.replaced.extend(stored.map(|to| Replacement { from, to }));
+        }
+        Ok(())
+    }
+
+    /// Resolves a violation by `wanted`, and returns the row that stands for it afterwards.
+    fn place(&mut self, from: &Row<'m>, wanted: &Row<'m>, violation: &str) -> Result<Option<Row<'m>>> {
+        let is_same_row = from.primary_key() == wanted.primary_key() && !self.discarded.contains_key(&from.key());
+        let version = self.version(self.winner, from)?;
+        let Some(preferred) = version.filter(|version| is_same_row || version.differences(wanted).is_empty()) else {
+            return self.unite(from, wanted, violation);
+        };
+        let Some(mut stored) = self.impose(&Row { rowid: wanted.rowid, ..preferred })? else { return Ok(None) };
+        for group in wanted.relation.independent_groups(stored.differences(wanted)) {
+            stored = self.update(&stored, &stored.with(&group, wanted.pick(&group)))?.unwrap_or(stored);
+        }
+        let withdrawn = Vec::from_iter(stored.differences(wanted).into_iter().map(|n| wanted.relation.column(n)));
+        if !withdrawn.is_empty() {
+            let reason = format!("{violation}; the change of {} is withdrawn", withdrawn.join(", "));
+            self.report(Kind::Constraint, self.winner.other(), Some(wanted), Some(&stored), reason)?;
+        }
+        Ok(Some(stored))
+    }
+
+    /// Discards a row in favour of the one that has its unique key, if there is one.
+    fn unite(&mut self, from: &Row<'m>, wanted: &Row<'m>, violation: &str) -> Result<Option<Row<'m>>> {
+        let survivor = self.merged.duplicates(wanted, 0)?.into_iter().next();
+        let reason = match &survivor {
+            Some(row) => format!("{violation}; row {} is united with row {}", from.key_json(), row.key_json()),
+            None => format!("{violation}; the row is withdrawn"),
+        };
+        self.report(Kind::Constraint, self.winner.other(), Some(from), survivor.as_ref(), reason)?;
+        self.discard(from, survivor.clone());
+        Ok(survivor)
+    }
+
+    /// Notes that a row must not be restored. A rowid would not identify it any longer.
+    pub fn discard(&mut self, row: &Row<'m>, survivor: Option<Row<'m>>) {
+        self.discarded.extend(row.primary_key().map(|_| (row.key(), survivor)));
+    }
+
+    /// Inserts a row of the winning side. The rows that have its unique keys are placed again.
+    pub fn impose(&mut self, row: &Row<'m>) -> Result<Option<Row<'m>>> {
+        if !self.visit(row) {
+            return Ok(None);
+        }
+        // A redirected row may have taken the primary key in the meantime.
+        if let Some(other) = self.merged.get(row)?.filter(|other| other.primary_key().is_some()) {
+            self.delete(&other)?;
+            let reason = "two rows have come to have one primary key, and are united".into();
+            self.report(Kind::Constraint, self.winner.other(), Some(&other), Some(row), reason)?;
+            self.replaced.push(Replacement { from: other, to: row.clone() });
+        }
+        while let Some(duplicate) = self.merged.duplicates(row, 0)?.pop() {
+            self.delete(&duplicate)?;
+            self.unplaced.push_back(Replacement { from: duplicate.clone(), to: duplicate });
+        }
+        Ok(self.insert(row)?.inspect_err(|violation| self.refuse(row, violation)).ok())
+    }
+
+    /// Updates a row, or takes it out of its table if a constraint rejects that.
+    pub fn replace(&mut self, Replacement { from, to }: Replacement<'m>) -> Result<()> {
+        match self.update(&from, &to)? {
+            Ok(to) => self.replaced.push(Replacement { from, to }),
+            Err(_) => {
+                self.delete(&from)?;
+                self.unplaced.push_back(Replacement { from, to });
+            }
+        }
+        Ok(())
+    }
+
+    /// Places all rows, and lets the children of replaced rows follow them, to any depth.
+    pub fn propagate(&mut self) -> Result<()> {
+        while !self.unplaced.is_empty() || !self.replaced.is_empty() {
+            self.place_all()?;
+            let mut edits = Edits::new();
+            for Replacement { from, to } in std::mem::take(&mut self.replaced) {
+                for key in self.model.keys_to(from.relation).filter(|key| from.pick(&key.to) != to.pick(&key.to)) {
+                    let Some(values) = to.complete(&key.to) else { continue };
+                    for child in self.children_of_lost(key, &from)? {
+                        self.redirect(&mut edits, key, &child, values.clone());
+                    }
+                }
+            }
+            edits.into_values().try_for_each(|edit| self.replace(edit))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the children of a row that has lost its key, without those of the key's new owner.
+    pub fn children_of_lost(&self, key: &Reference, parent: &Row<'m>) -> Result<Vec<Row<'m>>> {
+        let (values, mut children) = (parent.pick(&key.to), Vec::new());
+        let is_vacant = self.merged.find(parent.relation, &key.to, &values)?.is_empty();
+        for child in self.merged.children(self.model, key, &values)? {
+            children.extend((is_vacant || !self.has_reference(self.winner, key, &child)?).then_some(child));
+        }
+        Ok(children)
+    }
+
+    /// Adds the change of a reference to `edits`. Returns false if that could go on forever.
+    pub fn redirect(&mut self, edits: &mut Edits<'m>, key: &Reference, child: &Row<'m>, values: Values) -> bool {
+        let is_new =
+            !self.pinned.contains(&child.key()) && self.redirected.insert((key.id, child.key(), encoded(&values)));
+        if is_new {
+            let edit =
+                edits.entry(child.key()).or_insert_with(|| Replacement { from: child.clone(), to: child.clone() });
+            edit.to = edit.to.with(&key.from, values);
+        }
+        is_new
+    }
+}

@@ -1,0 +1,223 @@
+//! Holds the state of a resolution, and records its writes and its conflicts.
+
+use std::collections::{BTreeMap, HashSet, VecDeque};
+
+use maniac_base::Value;
+use maniac_changeset::{Op, Target};
+use rusqlite::Result;
+
+use super::model::{Model, Reference};
+use super::row::{Row, RowKey, encoded};
+use super::state::{Attempt, State};
+use super::suspects::Suspects;
+use crate::conflict::{Conflict, Kind, Policy, Resolution};
+use crate::outcome::Applied;
+use crate::planner::MergePlan;
+
+/// A row is resolved far less often than this, unless a side violates its own constraints.
+const MAX_VISITS: usize = 100;
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Side {
+    Ours,
+    Theirs,
+}
+
+impl Side {
+    pub fn other(self) -> Side {
+        if self == Side::Ours { Side::Theirs } else { Side::Ours }
+    }
+}
+
+/// A row as its children know it, and the row that takes its place.
+pub struct Replacement<'m> {
+    pub from: Row<'m>,
+    pub to: Row<'m>,
+}
+
+pub struct Resolver<'m> {
+    pub model: &'m Model,
+    plan: &'m MergePlan,
+    pub merged: State<'m>,
+    sides: [State<'m>; 2],
+    /// The side that the policy prefers.
+    pub winner: Side,
+    pub suspects: Suspects,
+    /// The rows that are outside their tables, because a constraint has rejected them.
+    pub unplaced: VecDeque<Replacement<'m>>,
+    /// The rows whose children have yet to follow them.
+    pub replaced: Vec<Replacement<'m>>,
+    /// The foreign key, the row and the new values of each reference that has been redirected.
+    pub redirected: HashSet<(usize, RowKey<'m>, Vec<u8>)>,
+    /// The rows of the losing side that cannot be kept, each with the row that it is united with.
+    pub discarded: BTreeMap<RowKey<'m>, Option<Row<'m>>>,
+    /// The primary keys that mean another row on the losing side than in the merge.
+    pub collided: HashSet<RowKey<'m>>,
+    /// The parent rows whose change has been withdrawn for a foreign key.
+    pub restored: HashSet<(usize, RowKey<'m>)>,
+    /// The rows that have become what they are on the winning side for good.
+    pub pinned: HashSet<RowKey<'m>>,
+    pub conflicts: Vec<Conflict>,
+    /// The rowids under which both sides inserted different rows without a key.
+    appended: HashSet<RowKey<'m>>,
+    /// Each written row as it was first seen, and whether it was in its table then.
+    written: BTreeMap<RowKey<'m>, (Row<'m>, bool)>,
+    visits: BTreeMap<RowKey<'m>, usize>,
+}
+
+impl<'m> Resolver<'m> {
+    pub fn new(
+        model: &'m Model,
+        plan: &'m MergePlan,
+        merged: State<'m>,
+        sides: [State<'m>; 2],
+        policy: Policy,
+    ) -> crate::error::Result<Resolver<'m>> {
+        let mut appended = HashSet::new();
+        plan.appended.for_each(&mut |header, change| {
+            let relation = model.relation(Target::of(&header).table);
+            appended.extend(relation.map(|relation| Row::new(relation).overlaid(change.keyed()).key()));
+        })?;
+        let winner = if policy == Policy::Theirs { Side::Theirs } else { Side::Ours };
+        let (
+            suspects,
+            unplaced,
+            replaced,
+            redirected,
+            discarded,
+            collided,
+            restored,
+            pinned,
+            conflicts,
+            written,
+            visits,
+        ) = Default::default();
+        Ok(Resolver {
+            model,
+            plan,
+            merged,
+            sides,
+            winner,
+            suspects,
+            unplaced,
+            replaced,
+            redirected,
+            discarded,
+            collided,
+            restored,
+            pinned,
+            conflicts,
+            appended,
+            written,
+            visits,
+        })
+    }
+
+    pub fn side(&self, side: Side) -> &State<'m> {
+        &self.sides[side as usize]
+    }
+
+    /// Returns true if a row's key, or else its rowid, means the same row on both sides.
+    pub fn has_common_key(&self, row: &Row<'m>) -> Result<bool> {
+        Ok(row.primary_key().is_some()
+            || !self.appended.contains(&row.key())
+                && !self.plan.with_moved_rows.contains(&row.relation.table.name)
+                && self.sides[0].get(row)?.is_some()
+                && self.sides[1].get(row)?.is_some())
+    }
+
+    /// Returns a merged row as a side has it.
+    pub fn version(&self, side: Side, row: &Row<'m>) -> Result<Option<Row<'m>>> {
+        let found = self.side(side).get(row)?;
+        if found.as_ref().is_some_and(|found| found.differences(row).is_empty()) || self.has_common_key(row)? {
+            return Ok(found);
+        }
+        let columns = Vec::from_iter(row.relation.writable());
+        let similar = self.side(side).find(row.relation, &columns, &row.pick(&columns))?;
+        Ok(similar.into_iter().find(|found| found.differences(row).is_empty()))
+    }
+
+    /// Returns true if a side has the row, with the same values in a foreign key.
+    pub fn has_reference(&self, side: Side, key: &Reference, row: &Row<'m>) -> Result<bool> {
+        Ok(self.version(side, row)?.is_some_and(|version| version.pick(&key.from) == row.pick(&key.from)))
+    }
+
+    /// Returns false, and makes the merge fail, if the resolution keeps returning to one row.
+    pub fn visit(&mut self, row: &Row<'m>) -> bool {
+        let visits = self.visits.entry((&row.relation.table.name, row.json().into_bytes())).or_default();
+        *visits += 1;
+        let is_allowed = *visits <= MAX_VISITS;
+        if !is_allowed {
+            self.refuse(row, "its constraints contradict each other");
+        }
+        is_allowed
+    }
+
+    pub fn refuse(&mut self, row: &Row<'m>, cause: &str) {
+        let (table, key) = (&row.relation.table.name, row.key_json());
+        let reason = format!("row {key} of \"{table}\" cannot be merged: {cause}; correct it on its branch first");
+        self.conflicts.push(Conflict::new(Kind::Constraint, table, key, Some(reason)));
+    }
+
+    /// Lists the row of `loser`, and the row that the merge has in its place.
+    pub fn report(
+        &mut self,
+        kind: Kind,
+        loser: Side,
+        lost: Option<&Row<'m>>,
+        kept: Option<&Row<'m>>,
+        reason: String,
+    ) -> Result<()> {
+        let (ours, theirs, resolution) = match loser {
+            Side::Ours => (lost, kept, Resolution::Replaced),
+            Side::Theirs => (kept, lost, Resolution::Omitted),
+        };
+        let Some(row) = theirs.or(ours) else { return Ok(()) };
+        let op = match theirs {
+            None => Op::Delete,
+            Some(row) => self.version(Side::Ours, row)?.map_or(Op::Insert, |_| Op::Update),
+        };
+        let (op, new, current) = (Some(op), theirs.map(Row::json), ours.map(Row::json));
+        let key = self.version(Side::Theirs, row)?.as_ref().unwrap_or(row).key_json();
+        let conflict = Conflict::new(kind, &row.relation.table.name, key, Some(reason));
+        self.conflicts.push(Conflict { op, new, current, resolution, ..conflict });
+        Ok(())
+    }
+
+    fn note(&mut self, old: Option<&Row<'m>>, new: Option<&Row<'m>>) {
+        self.suspects.add_write(self.model, old, new);
+        for (row, existed) in old.map(|row| (row, true)).into_iter().chain(new.map(|row| (row, false))) {
+            self.written.entry(row.key()).or_insert_with(|| (row.clone(), existed));
+        }
+    }
+
+    pub fn delete(&mut self, row: &Row<'m>) -> Result<()> {
+        self.note(Some(row), None);
+        self.merged.delete(row)
+    }
+
+    pub fn insert(&mut self, row: &Row<'m>) -> Attempt<Row<'m>> {
+        Ok(self.merged.insert(row)?.inspect(|row| self.note(None, Some(row))))
+    }
+
+    pub fn update(&mut self, old: &Row<'m>, new: &Row<'m>) -> Attempt<Row<'m>> {
+        Ok(self.merged.update(old, new)?.inspect(|new| self.note(Some(old), Some(new))))
+    }
+
+    /// Adds the conflicts and the changed rows to the result of the merge.
+    pub fn finish(mut self, applied: &mut Applied) -> Result<()> {
+        for (row, existed) in self.written.values() {
+            let now = self.merged.get(row)?;
+            applied.rows += u64::from(now.map_or(*existed, |now| !existed || !now.differences(row).is_empty()));
+        }
+        for renumbered in &mut applied.renumbered {
+            let key = (&renumbered.table[..], encoded(&[Value::Integer(renumbered.new)]));
+            let united = self.discarded.get(&key).and_then(|row| row.as_ref()?.primary_key()?[0].as_integer());
+            renumbered.new = united.unwrap_or(renumbered.new);
+        }
+        applied.renumbered.retain(|row| row.old != row.new);
+        applied.rolled_back |= self.conflicts.iter().any(Conflict::is_unresolved);
+        applied.conflicts.append(&mut self.conflicts);
+        Ok(())
+    }
+}

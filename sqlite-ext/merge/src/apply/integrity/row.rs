@@ -1,0 +1,93 @@
+//! A whole row of a merged table.
+
+use maniac_base::Value;
+use maniac_changeset::{ROWID_COLUMN, Record, push_value};
+use maniac_history::JsonObject;
+
+use super::model::Relation;
+
+pub type Values = Vec<Value<'static>>;
+/// The name of a row's table, and its encoded key.
+pub type RowKey<'m> = (&'m str, Vec<u8>);
+
+#[derive(Clone)]
+pub struct Row<'m> {
+    pub relation: &'m Relation,
+    /// The rowid, if it is known and is not a column.
+    pub rowid: Option<i64>,
+    /// A value for each column. Generated columns are as they were when the row was read.
+    pub values: Values,
+}
+
+impl<'m> Row<'m> {
+    /// Returns a row of NULLs.
+    pub fn new(relation: &'m Relation) -> Row<'m> {
+        Row { relation, rowid: None, values: vec![Value::Null; relation.table.columns.len()] }
+    }
+
+    /// Returns the row with the defined values of a changeset's record.
+    pub fn overlaid(mut self, record: Record<'_>) -> Row<'m> {
+        let mut values = record.values();
+        if record.fields().count() > self.relation.writable().count() {
+            self.rowid = values.next().flatten().and_then(|rowid| rowid.as_integer()).or(self.rowid);
+        }
+        for (n, value) in self.relation.writable().zip(values).filter_map(|(n, value)| Some((n, value?))) {
+            self.values[n] = value.into_owned();
+        }
+        self
+    }
+
+    pub fn with(&self, columns: &[usize], values: Values) -> Row<'m> {
+        let mut row = self.clone();
+        columns.iter().zip(values).for_each(|(&n, value)| row.values[n] = value);
+        row
+    }
+
+    pub fn pick(&self, columns: &[usize]) -> Values {
+        columns.iter().map(|&n| self.values[n].clone()).collect()
+    }
+
+    /// Returns the values of a key's columns, unless one is NULL.
+    pub fn complete(&self, columns: &[usize]) -> Option<Values> {
+        Some(self.pick(columns)).filter(|values| !values.iter().any(Value::is_null))
+    }
+
+    /// Returns the primary key's values, or `None` if only its rowid identifies the row.
+    pub fn primary_key(&self) -> Option<Values> {
+        let columns = Vec::from_iter(self.relation.table.key.iter().map(|part| part.column));
+        self.complete(&columns).filter(|values| !values.is_empty())
+    }
+
+    pub fn key(&self) -> RowKey<'m> {
+        let by_rowid = || vec![Value::Null, self.rowid.map_or(Value::Null, Value::Integer)];
+        (&self.relation.table.name, encoded(&self.primary_key().unwrap_or_else(by_rowid)))
+    }
+
+    /// Returns the writable columns in which two rows differ.
+    pub fn differences(&self, other: &Row<'_>) -> Vec<usize> {
+        self.relation.writable().filter(|&n| self.values[n] != other.values[n]).collect()
+    }
+
+    pub fn json(&self) -> String {
+        self.json_of(self.relation.writable())
+    }
+
+    pub fn key_json(&self) -> String {
+        match self.primary_key() {
+            Some(_) => self.json_of(self.relation.writable().filter(|&n| self.relation.table.key_position(n) != 0)),
+            None => serde_json::json!({ROWID_COLUMN: self.rowid}).to_string(),
+        }
+    }
+
+    fn json_of(&self, columns: impl Iterator<Item = usize>) -> String {
+        let mut object = JsonObject::default();
+        columns.for_each(|n| object.add(&self.relation.table.columns[n].name, &self.values[n]));
+        object.finish()
+    }
+}
+
+pub fn encoded(values: &[Value<'_>]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    values.iter().for_each(|value| push_value(&mut bytes, value));
+    bytes
+}

@@ -1,0 +1,141 @@
+//! Finds the rows that changes have left without a parent row, by looking up the changed values.
+
+use std::collections::BTreeMap;
+
+use maniac_changeset::{Change, Op, Target};
+use rusqlite::Result;
+
+use super::model::{Model, Reference, Relation};
+use super::row::{Row, Values, encoded};
+use super::state::State;
+use crate::spool::Spool;
+
+/// A foreign key with more values to check is checked in one pass, which bounds the memory.
+const MAX_VALUES: usize = 20_000;
+
+/// A row that refers to no row by one of its foreign keys.
+#[derive(Clone)]
+pub struct Orphan<'m> {
+    pub key: &'m Reference,
+    pub row: Row<'m>,
+}
+
+/// The end of a foreign key at which a value was changed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum End {
+    Child,
+    Parent,
+}
+
+/// The values that children have taken and that parents have given up.
+#[derive(Default)]
+struct Changed {
+    values: BTreeMap<(End, Vec<u8>), Values>,
+    needs_scan: bool,
+}
+
+/// The values to check, by the id of their foreign key.
+#[derive(Default)]
+pub struct Suspects(BTreeMap<usize, Changed>);
+
+impl Suspects {
+    fn add(&mut self, key: &Reference, end: End, values: Option<Values>) {
+        let changed = self.0.entry(key.id).or_default();
+        changed.needs_scan |= changed.values.len() >= MAX_VALUES;
+        changed.values.extend(values.filter(|_| !changed.needs_scan).map(|values| ((end, encoded(&values)), values)));
+    }
+
+    pub fn add_orphan(&mut self, Orphan { key, row }: &Orphan<'_>) {
+        self.add(key, End::Child, row.complete(&key.from));
+    }
+
+    /// Notes an insert, an update or a deletion.
+    pub fn add_write(&mut self, model: &Model, old: Option<&Row<'_>>, new: Option<&Row<'_>>) {
+        let Some(row) = old.or(new) else { return };
+        for (key, end, columns) in ends(model, row.relation) {
+            let [old, new] = [old, new].map(|row| row.and_then(|row| row.complete(columns)));
+            if old != new {
+                self.add(key, end, if end == End::Child { new } else { old });
+            }
+        }
+    }
+
+    /// Notes the changes that have been applied to `merged`.
+    pub fn add_changes(&mut self, model: &Model, merged: &State<'_>, changes: &Spool) -> crate::error::Result<()> {
+        if model.references.is_empty() {
+            return Ok(());
+        }
+        let mut outcome = Ok(());
+        changes.for_each(&mut |header, change| {
+            if let Some(relation) = model.relation(Target::of(&header).table).filter(|_| outcome.is_ok()) {
+                outcome = self.add_change(model, merged, relation, &change);
+            }
+        })?;
+        Ok(outcome?)
+    }
+
+    fn add_change(
+        &mut self,
+        model: &Model,
+        merged: &State<'_>,
+        relation: &Relation,
+        change: &Change<'_>,
+    ) -> Result<()> {
+        let mut keys = Vec::from_iter(ends(model, relation));
+        keys.retain(|(key, _, columns)| {
+            let changed = self.0.entry(key.id).or_default();
+            changed.needs_scan |= columns.iter().any(|&n| relation.is_generated(n));
+            !changed.needs_scan
+        });
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let row = Row::new(relation).overlaid(change.keyed());
+        match (change.op, change.new) {
+            (Op::Update, Some(new)) => {
+                let written = row.clone().overlaid(new).differences(&row);
+                // An update lacks the unchanged columns of a composite key.
+                if keys.iter().any(|(.., columns)| columns.iter().any(|n| written.contains(n)))
+                    && let Some(now) = merged.get(&row)?
+                {
+                    self.add_write(model, Some(&now.clone().overlaid(change.keyed())), Some(&now));
+                }
+            }
+            (_, Some(_)) => self.add_write(model, None, Some(&row)),
+            (_, None) => self.add_write(model, Some(&row), None),
+        }
+        Ok(())
+    }
+
+    /// Checks and forgets the values. The result may include rows that were orphans before.
+    pub fn take_orphans<'m>(&mut self, model: &'m Model, merged: &State<'_>) -> Result<Vec<Orphan<'m>>> {
+        let mut orphans = Vec::new();
+        for (id, Changed { values, mut needs_scan }) in std::mem::take(&mut self.0) {
+            let (key, mut rows) = (&model.references[id], BTreeMap::new());
+            let [child, parent] = model.ends(key);
+            for ((end, _), values) in &values {
+                if !needs_scan && !merged.find(parent, &key.to, values)?.is_empty() {
+                    continue;
+                }
+                let found = match end {
+                    _ if needs_scan => break,
+                    End::Child => merged.find(child, &key.from, values)?,
+                    End::Parent => merged.children(model, key, values)?,
+                };
+                // Without an index, one pass serves all values.
+                needs_scan = merged.has_scanned.get();
+                rows.extend(found.into_iter().map(|row| (row.key(), row)));
+            }
+            for row in if needs_scan { merged.orphans(model, key)? } else { rows.into_values().collect() } {
+                orphans.extend(merged.is_orphan(model, key, &row)?.then_some(Orphan { key, row }));
+            }
+        }
+        Ok(orphans)
+    }
+}
+
+/// Returns the foreign keys from and to a table, with their columns in that table.
+fn ends<'m>(model: &'m Model, relation: &'m Relation) -> impl Iterator<Item = (&'m Reference, End, &'m [usize])> {
+    let as_child = model.keys_from(relation).map(|key| (key, End::Child, &key.from[..]));
+    as_child.chain(model.keys_to(relation).map(|key| (key, End::Parent, &key.to[..])))
+}
