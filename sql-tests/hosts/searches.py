@@ -72,6 +72,9 @@ def write(db, rng, key):
         *[f"UPDATE OR IGNORE notes SET {change} WHERE id = {note}" for change in changes],
         f"DELETE FROM notes WHERE id = {note}",
         f"INSERT INTO folders VALUES ('f{word}', NULL)",
+        f"INSERT INTO folders VALUES ('f{word}', {folder})",
+        f"UPDATE folders SET parent = {pick('folders')} WHERE id = {folder}",
+        f"DELETE FROM folders WHERE id = {folder}",
     ]))
 
 
@@ -127,7 +130,8 @@ def unusual_triggers():
     tags = "CREATE TABLE tags(name PRIMARY KEY, note) WITHOUT ROWID;" + triggers("s", fill.format("(SELECT group_concat(name) FROM tags WHERE note = new.id)"), remove)
     tag = "INSERT INTO tags VALUES ('{}', 1); UPDATE notes SET id = id"
     db = diverge("tags", create + tags + add.format(1, "fig"), tag.format("red"), tag.format("ripe"))
-    call(db, "merge", "dev")
+    for options in "dry run", "abort":
+        value(db, "SELECT maniac_merge(name, ?) FROM maniac_branches WHERE name = 'dev'", options)
     assert rows(db, "SELECT * FROM s") == [("red,ripe",)]
 
     doubled = triggers("s", "INSERT INTO s(rowid, text) VALUES (new.id * 2, new.body)", remove + " * 2")

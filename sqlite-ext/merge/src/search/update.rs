@@ -9,7 +9,7 @@ use maniac_base::Value;
 use maniac_history::JsonObject;
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{HostError, base_value, sql_value};
-use rusqlite::{Connection, Statement, params_from_iter};
+use rusqlite::{Connection, ErrorCode, Statement, params_from_iter};
 
 use super::documents::{DocumentMerge, Entry};
 use super::index::{Document, SearchIndex, Storage};
@@ -31,7 +31,7 @@ pub fn begin(db: &Connection, indexes: &[SearchIndex]) -> Result<()> {
     for (n, index) in indexes.iter().enumerate() {
         let [table, key] = [&index.link.table, &index.link.key].map(|name| quote_identifier(name));
         let keys = key_table(n);
-        db.execute_batch(&format!("CREATE TEMP TABLE {keys}(key)"))?;
+        db.execute_batch(&format!("CREATE TEMP TABLE IF NOT EXISTS {keys}(key)"))?;
         for (event, rows) in EVENTS.iter().filter(|_| !index.examines_all) {
             let body = String::from_iter(rows.iter().map(|row| format!("INSERT INTO {keys} VALUES ({row}.{key});")));
             db.execute_batch(&format!(
@@ -58,7 +58,11 @@ pub fn finish(db: &Connection, indexes: &[SearchIndex], policy: Policy) -> Resul
         for (event, _) in EVENTS {
             db.execute_batch(&format!("DROP TRIGGER IF EXISTS temp.{keys}_{event}"))?;
         }
-        db.execute_batch(&format!("DROP TABLE temp.{keys}"))?;
+        match db.execute_batch(&format!("DELETE FROM temp.{keys}; DROP TABLE temp.{keys}")) {
+            // SQLite drops no table while the calling statement reads one. The next merge reuses it.
+            Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseLocked) => {}
+            dropped => dropped?,
+        }
     }
     Ok(conflicts)
 }
