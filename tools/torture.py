@@ -106,7 +106,7 @@ SUITES = {
     "faults_of_many_writers": tests("torture", "faults_of_many_writers::", ROUNDS=24),
     "kill_nine": sql("kill_nine::", ROUNDS=50),
     "schema_merges": sql("schema_merges::", CASES=60),
-    "merge_graphs": sql("merge_graphs::", CASES=30),
+    "merge_graphs": sql("merge_graphs::", CASES=30, SCALE=10),
     "virtual_merges": sql("virtual_merges::", CASES=40),
     "followed_files": sql("followed_files::random_", max_scale=8, SCALE=4),
     "fast_forwards": sql("merge_options::random_"),

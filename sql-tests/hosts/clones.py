@@ -128,9 +128,6 @@ def limits_of_renumbering():
         fails(lambda: call(laptop, "pull", "renumber"), advice)
         call(laptop, "pull", "theirs")
     diverge("INSERT INTO notes(token) VALUES ({})")
-    call(laptop, "branch_create", "draft")
-    fails(lambda: call(laptop, "pull"), '"draft" has it too')
-    call(laptop, "branch_drop", "draft")
     call(laptop, "pull")
 
     call(laptop, "backup", "restored.maniac")

@@ -1,10 +1,11 @@
 //! Four branches write to their own rows and merge each other at random, beside garbage collection.
-//! A merge must give each row its newest value on either branch, or be refused because the branches
-//! have several merge bases.
+//! A merge must give each row its newest value on either branch. `hosts/merge_identities.py` has
+//! the graphs with renumbered rows.
 
 use std::collections::BTreeMap;
 
 use maniac_sql_tests::dice::{Dice, number};
+use maniac_sql_tests::python::run_cases;
 use maniac_sql_tests::{Kind, Session, Tools};
 
 const BRANCHES: [&str; 4] = ["main", "a", "b", "c"];
@@ -48,10 +49,7 @@ fn run_case(tools: &Tools, dice: &mut Dice, table: &str, outcomes: &mut Outcomes
         if let Err(error) = session.run(&format!("SELECT maniac_merge('{}')", BRANCHES[there])) {
             let error = error.to_string();
             // Rows without a key can also conflict where both branches have renumbered them.
-            assert!(
-                error.contains("the merge bases") || !table.contains("KEY") && error.contains("conflict"),
-                "{error}"
-            );
+            assert!(!table.contains("KEY") && error.contains("conflict"), "{error}");
             outcomes.refused += 1;
             continue;
         }
@@ -89,4 +87,19 @@ fn rows_without_a_key_get_their_newest_values() {
 #[test]
 fn documents_get_their_newest_values() {
     run("VIRTUAL TABLE t USING fts5(id, v)");
+}
+
+#[test]
+fn renumbered_rows_keep_their_edits_and_references() {
+    run_cases("merge_identities.py", &["graphs", "branch_of_a_clone"]);
+}
+
+#[test]
+fn several_bases_are_merged_into_one() {
+    run_cases("merge_identities.py", &["conflicting_bases", "migrated_bases", "unmergeable_bases"]);
+}
+
+#[test]
+fn a_reused_id_is_another_row() {
+    run_cases("merge_identities.py", &["reused_ids"]);
 }

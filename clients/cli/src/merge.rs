@@ -129,11 +129,13 @@ pub fn report(context: &Context, session: &Session, done: &str, is_dry_run: bool
         Value::Null => format!("{done}: version {version}, fast-forward."),
         _ => format!("{done}: version {version}, {rows} rows, {conflicts} conflicts resolved."),
     };
-    for (table, ids) in summary["renumbered"].as_object().into_iter().flatten() {
-        ids.as_object()
-            .into_iter()
-            .flatten()
-            .for_each(|(old, new)| text += &format!("\n{table}: id {old} is now {new}."));
+    for (field, whose) in [("renumbered", ""), ("renumbered_source", "the source's ")] {
+        for (table, ids) in summary[field].as_object().into_iter().flatten() {
+            ids.as_object()
+                .into_iter()
+                .flatten()
+                .for_each(|(old, new)| text += &format!("\n{table}: {whose}id {old} is now {new}."));
+        }
     }
     for key in summary["unchecked"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         text += &format!("\nThe foreign key {key} is invalid, and was not checked.");

@@ -34,11 +34,9 @@ pub enum MergeError {
     /// This SQLite could harm a followed file.
     #[error("{} was not changed, because {reason}. Run the repair's SQL with the application's own library", file.display())]
     UnsafeFile { file: std::path::PathBuf, reason: String },
-    /// A row cannot be renumbered.
-    #[error(
-        "row {id} of {table} needs a new id, but the branch \"{branch}\" has it too, nothing changed: merge and drop that branch first"
-    )]
-    SharedRow { table: String, id: i64, branch: String },
+    /// Rows that have different ids on the two sides cannot be brought under one.
+    #[error("nothing changed, because the renumbered rows of {table} cannot be matched: {reason}")]
+    UnmatchedRows { table: String, reason: String },
     /// A rename that was passed to a merge matches no change.
     #[error(
         "neither branch has a change that could be the rename of \"{from}\" to \"{to}\". Give the old name as table or \

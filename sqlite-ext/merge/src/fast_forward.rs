@@ -11,6 +11,7 @@ use rusqlite::config::DbConfig;
 
 use crate::apply::foreign_keys::Violations;
 use crate::error::Result;
+use crate::identity::ledger::Ledger;
 use crate::options::Options;
 use crate::outcome::Merged;
 use crate::rules::{Rule, Rules};
@@ -40,6 +41,10 @@ pub fn fast_forward(
     if here.iter().chain(there.iter()).any(|(.., rule)| *rule == Rule::Local)
         || there.misfits(&*schema_of(theirs)?).count() > 0
     {
+        return Ok(None);
+    }
+    // The source may have renumbered our rows, and only a row merge records or prevents that.
+    if Ledger::open(&[base])?.count()? != Ledger::open(&[theirs])?.count()? {
         return Ok(None);
     }
     // A row merge lists the rows that violate a foreign key.

@@ -16,8 +16,10 @@ mod counters;
 mod declare;
 mod error;
 mod fast_forward;
+mod identity;
 mod key_filter;
 mod local_rows;
+mod matching;
 mod merge;
 mod number;
 mod options;
@@ -29,6 +31,7 @@ mod review;
 mod rules;
 mod search;
 mod spool;
+mod virtual_base;
 
 pub use apply::changeset::apply;
 pub use conflict::{Conflict, Kind, Policy, Resolution};

@@ -3,13 +3,14 @@
 //! In each function, `db` has `branch` open as `main`, and has no open transaction.
 
 use std::collections::{HashMap, HashSet};
+use std::rc::Rc;
 use std::sync::Arc;
 
-use maniac_base::{PageSource, Version};
+use maniac_base::{BranchId, PageSource, Version};
 use maniac_history::schema_of;
 use maniac_sqlite_format::Table;
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_sqlite_host::{Atomic, Branch};
+use maniac_sqlite_host::{Atomic, Branch, Vfs, edit_draft};
 use maniac_store::{MergeBases, Snapshot, VersionRef};
 use rusqlite::Connection;
 
@@ -22,11 +23,16 @@ use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::counters::Recounter;
 use crate::error::{MergeError, Result};
 use crate::fast_forward::fast_forward;
+use crate::identity::alignment::{OURS, THEIRS};
+use crate::identity::relocation::relocate;
+use crate::identity::trace::Node;
+use crate::matching::{Identities, Matching};
 use crate::options::{Options, Renumbers};
 use crate::outcome::{Applied, Merged};
 use crate::planner::{Constraints, MergeOptions, MergePlan, merge_plan};
 use crate::review::keep_for_review;
 use crate::rules::Rules;
+use crate::virtual_base::{self, Base};
 
 /// The changes that a merge brings into the branch.
 #[derive(Clone, Copy)]
@@ -36,6 +42,8 @@ pub enum Source<'s> {
     /// Those of the origin. Its column order is kept, so that other clones see only appended
     /// columns.
     Origin,
+    /// Those of another merge base, for a virtual one.
+    Base,
     /// The inverse of the transaction between two snapshots. No merge is recorded.
     Revert { before: &'s Snapshot, after: &'s Snapshot },
 }
@@ -46,6 +54,7 @@ impl Source<'_> {
         let name = match self {
             Source::Branch(name) => name,
             Source::Origin => maniac_sync::TRACKING_BRANCH,
+            Source::Base => unreachable!("merge bases are found by the merge that needs them"),
             Source::Revert { before, after } => {
                 let bases =
                     MergeBases { newest: after.clone(), others: Vec::new(), pruned: Vec::new(), is_up_to_date: true };
@@ -60,7 +69,7 @@ impl Source<'_> {
 /// Merges the branch named `source`, by a fast-forward if possible.
 ///
 /// # Errors
-/// `BadRename`, `AmbiguousRename`, `SharedRow` or `Host`. [`Merged::outcome`] reports conflicts.
+/// `BadRename`, `AmbiguousRename`, `UnmatchedRows` or `Host`. [`Merged::outcome`] reports conflicts.
 pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) -> Result<Merged> {
     let (source, ours) = (Source::Branch(source), branch.vfs.snapshot(db)?);
     let (bases, theirs) = source.resolve(&ours)?;
@@ -88,6 +97,11 @@ pub fn merge_rows(db: &Connection, branch: &Branch, source: Source<'_>, options:
     let ours = &branch.vfs.snapshot(db)?;
     let mut sides = Sides::new(source, ours.clone(), options)?;
     sides.read_constraints(db)?;
+    if !matches!(source, Source::Revert { .. }) {
+        sides.match_rows(&|identities, base, nodes, policy| {
+            merge_drafts(branch.vfs, options, identities, base, nodes, policy)
+        })?;
+    }
     let mut merged = sides.summary();
     let mut merge = RowMerge { db, guard, atomic, sides, prepared: None };
     let trial = Savepoint::begin(db)?;
@@ -110,6 +124,32 @@ pub fn merge_rows(db: &Connection, branch: &Branch, source: Source<'_>, options:
     Ok(merged)
 }
 
+/// Merges two merge bases into a draft. Also returns true if they had conflicts.
+fn merge_drafts(
+    vfs: &dyn Vfs,
+    options: &Options,
+    identities: &Rc<Identities>,
+    base: &Base,
+    nodes: [&Node; 2],
+    policy: Policy,
+) -> Result<(Node, bool)> {
+    let options = Options { policy, renames: Vec::new(), ..options.clone() };
+    let (mut applied, mut matching) = (Applied::default(), None);
+    let draft = edit_draft(&nodes[OURS].snapshot, |db| {
+        let (guard, sides) = (&SettingsGuard::new(db)?, Sides::of_bases(db, &options, identities, base, nodes)?);
+        let mut merge = RowMerge { db, guard, atomic: Atomic::begin(db, vfs, true)?, sides, prepared: None };
+        merge.attempt(policy, &mut applied)?;
+        applied.outcome("between merge bases")?;
+        matching = merge.sides.matching;
+        Result::Ok(merge.atomic.commit()?)
+    })?;
+    let node = matching.expect("merge bases are matched").into_node(draft, &applied.renumbered);
+    Ok((node, !applied.conflicts.is_empty()))
+}
+
+/// Merges two nodes into a draft, and also returns true if they had conflicts.
+type MergeBasesWith<'m> = &'m dyn Fn(&Rc<Identities>, &Base, [&Node; 2], Policy) -> Result<(Node, bool)>;
+
 /// The inputs of a merge.
 pub struct Sides<'m> {
     source: Source<'m>,
@@ -119,18 +159,61 @@ pub struct Sides<'m> {
     options: &'m Options,
     /// Present if colliding rows are renumbered.
     constraints: Option<Constraints>,
+    /// Present once the three snapshots have been replaced by those in which equal keys mean one row.
+    matching: Option<Matching>,
 }
 
 impl<'m> Sides<'m> {
     pub fn new(source: Source<'m>, ours: Snapshot, options: &'m Options) -> Result<Sides<'m>> {
         let (bases, theirs) = source.resolve(&ours)?;
-        Ok(Sides { source, bases, ours, theirs, options, constraints: None })
+        Ok(Sides { source, bases, ours, theirs, options, constraints: None, matching: None })
+    }
+
+    /// Returns the inputs for a merge of two merge bases. `db` has the content of the first.
+    fn of_bases(
+        db: &Connection,
+        options: &'m Options,
+        identities: &Rc<Identities>,
+        base: &Base,
+        nodes: [&Node; 2],
+    ) -> Result<Sides<'m>> {
+        let (matching, [newest, ours, theirs]) = Matching::new(identities, base, nodes, OURS)?;
+        let bases = MergeBases { newest, others: Vec::new(), pruned: Vec::new(), is_up_to_date: false };
+        let mut sides =
+            Sides { source: Source::Base, bases, ours, theirs, options, constraints: None, matching: Some(matching) };
+        sides.read_constraints(db)?;
+        sides.constraints.get_or_insert(constraints::read(db)?).renumbered.extend(identities.tables.iter().cloned());
+        Ok(sides)
+    }
+
+    /// Reduces the merge bases to one, and gives each row one id in it and on both sides.
+    fn match_rows(&mut self, merge: MergeBasesWith<'_>) -> Result<()> {
+        let (snapshots, is_pull) =
+            ([&self.bases.newest, &self.ours, &self.theirs], matches!(self.source, Source::Origin));
+        let identities = Rc::new(Identities::read(snapshots, self.constraints.as_ref(), is_pull)?);
+        let base = virtual_base::build(&self.bases, &|base, nodes, policy| merge(&identities, base, nodes, policy))?;
+        let base = base.inspect(|_| self.bases.others.clear()).unwrap_or_else(|| Base::stored(&self.bases.newest));
+        let keeper = if self.ours.branch() == BranchId::MAIN && !is_pull { OURS } else { THEIRS };
+        let nodes = [&self.ours, &self.theirs].map(Node::stored);
+        let (mut matching, aligned) = Matching::new(&identities, &base, nodes.each_ref(), keeper)?;
+        [self.bases.newest, self.ours, self.theirs] = aligned;
+        let has_origin = self.ours.store().refs().branch(maniac_sync::TRACKING_BRANCH).is_ok();
+        if keeper == OURS && has_origin && self.constraints.is_some() {
+            // Pushed ids never change, so their rows get the new ids, as in the opposite merge.
+            std::mem::swap(&mut self.ours, &mut self.theirs);
+            let opposite = self.plan(self.options.policy, &HashSet::new());
+            std::mem::swap(&mut self.ours, &mut self.theirs);
+            self.theirs = matching.renumber_theirs(&self.theirs, &opposite?.renumbered)?;
+        }
+        self.matching = Some(matching);
+        Ok(())
     }
 
     /// Enables renumbering for the tables that the rules or the options name.
     fn read_constraints(&mut self, db: &Connection) -> Result<()> {
         let (rules, is_pull) = (self.rules(self.options.policy)?, matches!(self.source, Source::Origin));
         let is_renumbered = |table: &&Arc<Table>| match self.options.renumbers {
+            _ if rules.is_local(&table.name) => false,
             // Nothing refers to a row without a key, and two devices may well record equal events.
             Renumbers::Declared => rules.renumbers(&table.name) || is_pull && table.key.is_empty(),
             Renumbers::All => true,
@@ -169,13 +252,16 @@ impl<'m> Sides<'m> {
             may_repeat: self.options.may_repeat,
             scope: self.options.scope.as_ref(),
         };
-        let mut plan = merge_plan(&self.bases, &self.ours, &self.theirs, options)?;
+        let plan_from = |bases: &MergeBases| merge_plan(bases, &self.ours, &self.theirs, options);
+        let mut plan = match &self.matching {
+            Some(matching) => matching.plan(&self.bases, [&self.ours, &self.theirs], policy, &plan_from)?,
+            None => plan_from(&self.bases)?,
+        };
         if matches!(self.source, Source::Revert { .. }) {
             // The ids of reverted rows must not be assigned again. A rebuilt table needs its counter.
             let MergePlan { counters, statements, .. } = &mut plan;
             counters.retain(|(table, _)| statements.iter().any(|statement| statement.name == *table));
         }
-        constraints::check_not_shared(&plan.renumbered, &self.ours, &self.theirs)?;
         Ok(plan)
     }
 }
@@ -192,6 +278,7 @@ pub fn planned(plan: &MergePlan, policy: Policy) -> Applied {
         rolled_back: unresolved || !plan.refusals.is_empty() || policy == Policy::Abort && !plan.conflicts.is_empty(),
         renumbered: plan.renumbered.clone(),
         unchecked: Vec::new(),
+        renumbered_source: Vec::new(),
     }
 }
 
@@ -218,6 +305,9 @@ impl RowMerge<'_> {
             if !applied.rolled_back && plan.source_changed {
                 let trial = Savepoint::begin(db)?;
                 self.atomic.hide_temp_triggers()?;
+                if let Some(Matching { sides, alignment, .. }) = &self.sides.matching {
+                    relocate(db, &sides[OURS].snapshot, &alignment.sides[OURS])?;
+                }
                 if let Some(table) = execute_plan(db, &plan, policy, guard, [ours, theirs], applied)? {
                     theirs_first.insert(table);
                     continue;
@@ -226,6 +316,13 @@ impl RowMerge<'_> {
                     self.recount(&plan, policy, applied)?;
                 }
                 applied.conflicts.extend(plan.superseded.into_iter().filter(|_| !applied.rolled_back));
+                if let Some(Matching { alignment, .. }) = &self.sides.matching
+                    && !applied.rolled_back
+                    && !matches!(self.sides.source, Source::Base)
+                {
+                    [applied.renumbered, applied.renumbered_source] =
+                        alignment.record(db, [ours, theirs], &plan.renumbered, &plan.renamed)?;
+                }
                 trial.keep()?;
             }
             return Ok(plan.source_changed);

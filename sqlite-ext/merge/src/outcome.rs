@@ -19,6 +19,8 @@ pub struct Applied {
     pub renumbered: Vec<Renumbered>,
     /// The foreign keys that a merge could not check, as `child(columns) REFERENCES parent`.
     pub unchecked: Vec<String>,
+    /// The rows of the source that have other ids here.
+    pub renumbered_source: Vec<Renumbered>,
 }
 
 impl Applied {

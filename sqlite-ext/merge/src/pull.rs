@@ -9,6 +9,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
 use crate::error::{MergeError, Result};
+use crate::identity::reuse::record_reused_ids;
 use crate::local_rows::{LocalRows, divergence};
 use crate::merge::{Source, merge_rows};
 use crate::options::{Options, Renumbers};
@@ -69,12 +70,15 @@ fn merge_fetched(
 /// # Errors
 /// `BadRule` if a rule does not fit the schema, or `Sync` as for [`Origin::push`].
 pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
-    let (tracking, head) = (origin.fetch().map_err(MergeError::Sync)?, main.head()?);
+    let (tracking, mut head) = (origin.fetch().map_err(MergeError::Sync)?, main.head()?);
     let divergence = divergence(&tracking, &head)?;
     if !divergence.has_outgoing {
         return Ok(false);
     } else if divergence.has_incoming {
         return Err(MergeError::Sync(origin.pull_first()));
+    }
+    while record_reused_ids(main, &tracking, &head)? {
+        head = main.head()?;
     }
     // A local table that was renamed would be published.
     if let Some(((table, column, _), reason)) = Rules::read(&head)?.misfits(&*schema_of(&head)?).next() {

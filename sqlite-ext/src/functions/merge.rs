@@ -75,10 +75,11 @@ pub fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static str, V
         ("rows", json!(rows?)),
         ("conflicts", json!(count)),
     ];
-    if !merged.applied.renumbered.is_empty() {
+    let moved = [("renumbered", &merged.applied.renumbered), ("renumbered_source", &merged.applied.renumbered_source)];
+    for (name, rows) in moved.into_iter().filter(|(_, rows)| !rows.is_empty()) {
         let mut tables = json!({});
-        merged.applied.renumbered.iter().for_each(|row| tables[&row.table][row.old.to_string()] = json!(row.new));
-        fields.push(("renumbered", tables));
+        rows.iter().for_each(|row| tables[&row.table][row.old.to_string()] = json!(row.new));
+        fields.push((name, tables));
     }
     if !merged.applied.unchecked.is_empty() {
         fields.push(("unchecked", json!(merged.applied.unchecked)));

@@ -1,4 +1,4 @@
-//! Plans a merge whose branches have several merge bases, or have lost one.
+//! Plans a merge whose branches have lost a merge base, or have several that cannot be merged.
 //!
 //! The true ancestor is then a merge of the bases, which is not stored. Each of its rows comes from
 //! one of them, so a result on which all bases agree is also its result. Any other table is a

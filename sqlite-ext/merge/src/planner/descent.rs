@@ -76,6 +76,12 @@ fn pairs(
 /// Follows the ancestor's tables through each schema change. Returns `None` if the history is
 /// pruned or unreadable.
 fn trace((base, base_schema): State<'_>, side: &Snapshot, merges: &mut usize) -> Option<Traced> {
+    // The log does not have the schema changes of a virtual merge.
+    for draft in [base, side].into_iter().filter(|snapshot| snapshot.is_draft()) {
+        if schema_of(draft).ok()?.rows != schema_of(draft.original()).ok()?.rows {
+            return None;
+        }
+    }
     let itself =
         |table: &Arc<Table>| (table.name.clone(), (table.clone(), (0..table.columns.len()).map(Some).collect()));
     let (mut traced, mut schema): (Traced, _) = (base_schema.tables.iter().map(itself).collect(), base_schema.clone());

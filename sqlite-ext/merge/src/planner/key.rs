@@ -2,8 +2,13 @@
 //! texts that are equal under a collation, and 1 and 1.0 in a column without a type.
 
 use maniac_base::Value;
-use maniac_changeset::{Field, TableHeader, push_value};
+use maniac_changeset::{Change, Field, TableHeader, push_value};
 use maniac_sqlite_format::{Collation, Table};
+
+/// Returns the first integer in the key of a change.
+pub fn integer_key(header: &TableHeader<'_>, change: &Change<'_>) -> Option<i64> {
+    change.keyed().values().enumerate().filter(|(n, _)| header.is_key(*n)).find_map(|(_, id)| id?.as_integer())
+}
 
 /// Returns the normalized key of a row. Application-defined collations are treated as BINARY.
 pub fn normalized_key(header: &TableHeader<'_>, row: &[Field<'_>], table: Option<&Table>) -> Vec<u8> {

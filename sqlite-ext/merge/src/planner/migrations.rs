@@ -118,11 +118,24 @@ impl Ancestor<'_> {
     /// ancestor on another branch is represented by the merge that has brought it here.
     fn has_migrated(&self, side: Side<'_>) -> bool {
         let (store, branch) = (side.snapshot.store(), side.snapshot.branch());
-        let merge = side.snapshot.merge_of(self.snapshot).and_then(|version| store.snapshot(branch, version).ok());
-        let objects = |schema: &Schema| BTreeSet::from_iter(schema.rows.iter().map(|row| row.sql.clone()));
+        let merge = side.snapshot.merge_of(self.snapshot).map(|version| store.snapshot(branch, version).ok());
+        let has_same_objects = |is_own: bool| {
+            let [before, after] = [self.schema, side.schema].map(|schema| {
+                let rows = schema.rows.iter().filter(|row| row.table_name.starts_with("maniac_") == is_own);
+                BTreeSet::from_iter(rows.map(|row| &row.sql))
+            });
+            before == after
+        };
+        // The cookie also counts Maniac's own tables, and says nothing about a draft or a pruned merge.
+        if !has_same_objects(true)
+            || self.snapshot.is_draft()
+            || side.snapshot.is_draft()
+            || matches!(merge, Some(None))
+        {
+            return !has_same_objects(false);
+        }
         let is_unchanged = |since: &Snapshot| schema_cookie(since) == schema_cookie(side.snapshot);
-        !(is_unchanged(self.snapshot)
-            || merge.as_ref().is_some_and(is_unchanged) && objects(self.schema) == objects(side.schema))
+        !(is_unchanged(self.snapshot) || merge.flatten().as_ref().is_some_and(is_unchanged) && has_same_objects(false))
     }
 
     fn is_added(&self, side: Side<'_>, name: &str) -> bool {

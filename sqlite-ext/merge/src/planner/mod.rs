@@ -7,7 +7,7 @@
 //! ```
 //!
 //! - `plan` defines the result: statements, changesets and conflicts.
-//! - `bases` checks that all merge bases give the same result.
+//! - `bases` checks that merge bases which could not be merged give the same result.
 //! - `scope` and `later_writes` select the changes of a repair, and find its further conflicts.
 //! - `descent` matches each side's tables with the ancestor's, and `lineages` joins both sides.
 //! - `tables` decides the outcome for each table, and `columns` merges two definitions.
@@ -28,6 +28,7 @@ mod lineages;
 mod migrations;
 mod moves;
 mod plan;
+mod relocation;
 mod renames;
 mod renumbering;
 mod reused_keys;
@@ -39,6 +40,7 @@ mod schema;
 mod scope;
 mod settings;
 mod shape;
+mod shared_updates;
 mod tables;
 mod values;
 mod virtual_tables;
@@ -52,15 +54,18 @@ use maniac_sqlite_format::{Database, Encoding, Schema, Table};
 use maniac_store::{MergeBases, Snapshot};
 
 use self::descent::descent;
+pub use self::key::integer_key;
 use self::later_writes::LaterWrites;
 use self::lineages::{Lineage, Schemas, SideTable};
 use self::migrations::{Ancestor, Side};
 pub use self::plan::{Index, IndexStep, KeyCollision, MergePlan, Renumbered, SchemaObject, Statement};
+pub use self::relocation::plan_relocation;
 pub use self::renames::Rename;
 use self::renumbering::Renumbering;
 pub use self::renumbering::{Constraints, Reference, new_id};
 pub use self::rowids::{PreferredRowid, Rowids, rowid_name};
 use self::ruled_tables::LocalTables;
+pub use self::scan::changes;
 pub use self::schema::in_main;
 pub use self::scope::Scope;
 use self::tables::{Edited, edited};
@@ -167,6 +172,12 @@ fn plan_from(
             && renumber.is_none()
             && rusqlite::version_number() >= 3_035_000;
     }
+    if scope.is_none() {
+        plan.shared_updates = [
+            shared_updates::find(&our_changes, &their_changes, theirs, &schemas.theirs)?,
+            shared_updates::find(&their_changes, &our_changes, ours, &schemas.ours)?,
+        ];
+    }
     let edited = Edited {
         columns_here: WrittenColumns::read(&our_changes, &schemas.ours)?,
         columns_there: WrittenColumns::read(&their_changes, &schemas.theirs)?,
@@ -272,7 +283,10 @@ fn plan_from(
             |n: usize| Some((n, schema.table(&format!("{}_content", lineages[n].ours.as_ref()?.table.name))?));
         let unkeyed = (0..lineages.len()).filter(|n| replaced.is_document(*n) && !replaced.keyed.contains(n));
         let content: HashMap<_, _> = unkeyed.filter_map(content).map(|(n, table)| (n, table.clone())).collect();
-        moves::Documents { may_have_moved: !content.is_empty() && side.merge_of(base).is_some(), content }
+        moves::Documents {
+            may_have_moved: !content.is_empty() && (base.is_draft() || side.merge_of(base).is_some()),
+            content,
+        }
     };
     let (here, there) = (documents(ours, &schemas.ours), documents(theirs, &schemas.theirs));
     let mut moves = moves::extract(&lineages, (ours, base_to_ours, &here), (theirs, base_to_theirs, &there))?;

@@ -1,5 +1,7 @@
 //! The result of planning a merge: statements, changesets and conflicts.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use maniac_base::Value;
 use maniac_sqlite_format::{Schema, quote_identifier};
 
@@ -20,6 +22,8 @@ pub struct MergePlan {
     pub renumbering: Spool,
     /// The rows that `renumbering` moves.
     pub renumbered: Vec<Renumbered>,
+    /// The ids that our side and that theirs has updated, and that the other side uses, by table.
+    pub shared_updates: [BTreeMap<String, BTreeSet<i64>>; 2],
     /// The statements that drop, rebuild and create tables, and drop other objects.
     pub statements: Vec<Statement>,
     /// The old and the new name of each table that the merge renames.

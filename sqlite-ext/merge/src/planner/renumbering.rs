@@ -11,6 +11,7 @@ use maniac_history::{HistoryError, sql_literal};
 use maniac_sqlite_format::{Database, Schema, Table};
 use maniac_store::Snapshot;
 
+use super::key::integer_key;
 use super::lineages::{Lineage, SideTable};
 use super::plan::{Index, IndexStep, MergePlan, Renumbered};
 use super::settings;
@@ -40,6 +41,12 @@ pub struct Constraints {
 }
 
 impl Constraints {
+    /// Returns true if a table is renumbered, and its id does not refer to that of another table.
+    pub fn assigns_ids(&self, table: &Table) -> bool {
+        id_column(table)
+            .is_some_and(|id| self.renumbered.contains(&id.0) && self.foreign_keys.iter().all(|key| key.child != id))
+    }
+
     pub(super) fn renumbers(&self, lineage: &Lineage) -> bool {
         lineage.lowercase_name().is_some_and(|name| self.renumbered.contains(&name))
     }
@@ -67,7 +74,7 @@ impl Constraints {
     }
 
     /// Returns a column, and all columns that refer to it through any number of foreign keys.
-    fn referring(&self, column: (String, String)) -> Vec<(String, String)> {
+    pub(super) fn referring(&self, column: (String, String)) -> Vec<(String, String)> {
         let (mut columns, mut next) = (vec![column], 0);
         while let Some(parent) = columns.get(next).cloned() {
             for key in self.foreign_keys.iter().filter(|key| key.parent == parent) {
@@ -192,7 +199,7 @@ impl Inputs<'_> {
         let ours = Self::inserts_like(self.base_to_ours, self.base_to_theirs)?;
         let theirs = Self::inserts_like(self.base_to_theirs, self.base_to_ours)?;
         let mut tables = Vec::new();
-        for lineage in self.lineages.iter().filter(|lineage| self.constraints.renumbers(lineage)) {
+        for lineage in self.lineages {
             tables.extend(self.collisions(lineage, [&ours, &theirs])?);
         }
         // Rows that are equal may differ once their parents have been renumbered.
@@ -246,8 +253,7 @@ impl Inputs<'_> {
         let (Some(ours), Some(theirs)) = (&lineage.ours, &lineage.theirs) else { return Ok(None) };
         let (Some(id), Some(_)) = (id_column(&ours.table), theirs.table.rowid_alias) else { return Ok(None) };
         let is_recreated = lineage.base.is_some() && (ours.columns.is_none() || theirs.columns.is_none());
-        // An id that refers to another table's id was not assigned automatically.
-        if is_recreated || lineage.is_shadow() || self.constraints.foreign_keys.iter().any(|key| key.child == id) {
+        if is_recreated || lineage.is_shadow() || !self.constraints.assigns_ids(&ours.table) {
             return Ok(None);
         }
         // A generated column cannot be given the new id.
@@ -288,7 +294,7 @@ impl Inputs<'_> {
                     pending.extend(
                         indexes
                             .keys()
-                            .filter(|index| self.feeds(table, index))
+                            .filter(|index| feeds(self.schema, table, index))
                             .map(|index| (index.clone(), ROWID.into())),
                     );
                 }
@@ -305,17 +311,14 @@ impl Inputs<'_> {
         }
         renumbering
     }
+}
 
-    /// Returns true if a trigger on `table` writes to a virtual table, whose rowids are then
-    /// assumed to be the table's ids.
-    fn feeds(&self, table: &Table, index: &str) -> bool {
-        let mut triggers = self
-            .schema
-            .rows
-            .iter()
-            .filter(|row| row.kind == "trigger" && row.table_name.eq_ignore_ascii_case(&table.name));
-        triggers.any(|row| row.sql.as_deref().is_some_and(|sql| mentions(sql, index)))
-    }
+/// Returns true if a trigger on `table` writes to a virtual table, whose rowids are then
+/// assumed to be the table's ids.
+pub fn feeds(schema: &Schema, table: &Table, index: &str) -> bool {
+    let mut triggers =
+        schema.rows.iter().filter(|row| row.kind == "trigger" && row.table_name.eq_ignore_ascii_case(&table.name));
+    triggers.any(|row| row.sql.as_deref().is_some_and(|sql| mentions(sql, index)))
 }
 
 /// Adds the remedy to the conflicts of rows that both sides have inserted under one id.
@@ -336,13 +339,12 @@ pub fn explain_collisions(lineages: &[Lineage], constraints: Option<&Constraints
 }
 
 /// Returns the lower-case names of a table and of its INTEGER PRIMARY KEY.
-fn id_column(table: &Table) -> Option<(String, String)> {
+pub fn id_column(table: &Table) -> Option<(String, String)> {
     Some((table.name.to_ascii_lowercase(), table.columns[table.rowid_alias?].name.to_ascii_lowercase()))
 }
 
 fn inserted_id(header: &TableHeader<'_>, change: &Change<'_>) -> Option<i64> {
-    let row = change.new.filter(|_| change.op == Op::Insert)?;
-    row.values().enumerate().filter(|(n, _)| header.is_key(*n)).find_map(|(_, id)| id?.as_integer())
+    (change.op == Op::Insert).then(|| integer_key(header, change)).flatten()
 }
 
 /// Returns the rows that a changeset inserts into a table, by their ids.

@@ -64,7 +64,7 @@ impl Decision {
             })
     }
 
-    fn ours(lineage: &Lineage) -> Decision {
+    pub fn ours(lineage: &Lineage) -> Decision {
         let merged = lineage.ours.as_ref().map(|ours| MergedTable {
             table: ours.table.clone(),
             from_ours: identity(&ours.table),

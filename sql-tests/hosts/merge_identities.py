@@ -1,0 +1,216 @@
+"""Rows keep their identity through renumbering, reused ids and several merge bases."""
+
+import collections
+import itertools
+import os
+import random
+import sqlite3
+
+from branching import SCALE, SEED, assert_sound, call, numbers, open_store, rows
+from following import fails, run_case, value
+
+NOTES = """CREATE TABLE notes(id INTEGER PRIMARY KEY {0}, token, a, b, views DEFAULT 0);
+CREATE TABLE replies(id INTEGER PRIMARY KEY {0}, note INTEGER REFERENCES notes ON DELETE CASCADE, token);
+CREATE VIRTUAL TABLE search USING fts5(token, content=notes, content_rowid=id);
+CREATE TRIGGER added AFTER INSERT ON notes BEGIN INSERT INTO search(rowid, token) VALUES (new.id, new.token); END;
+CREATE TRIGGER removed AFTER DELETE ON notes BEGIN INSERT INTO search(search, rowid, token) VALUES ('delete', old.id, old.token); END;
+CREATE TRIGGER changed AFTER UPDATE OF token ON notes BEGIN
+    INSERT INTO search(search, rowid, token) VALUES ('delete', old.id, old.token); INSERT INTO search(rowid, token) VALUES (new.id, new.token); END;
+"""
+RULES = "SELECT maniac_merge_rule('notes', 'renumber'), maniac_merge_rule('replies', 'renumber'), maniac_merge_rule('notes.views', 'sum');"
+REPLIES = "SELECT r.token, n.token FROM replies r LEFT JOIN notes n ON n.id = r.note ORDER BY 1"
+FOLDERS, ROOT = itertools.count(), os.getcwd()
+
+
+def branches(setup, *names):
+    """Returns connections to main and to further branches of a store in a new folder."""
+    os.mkdir(folder := f"{ROOT}/{next(FOLDERS)}")
+    os.chdir(folder)
+    main = open_store("s")
+    main.executescript(setup)
+    for name in names:
+        call(main, "branch_create", name)
+    return [main] + [open_store("s", name) for name in names]
+
+
+def clones(setup):
+    hub, = branches(setup)
+    call(hub, "push", "origin")
+    call(hub, "clone", "origin", "laptop.maniac")
+    return hub, open_store("laptop")
+
+
+def assert_indexed(db):
+    db.executescript("BEGIN; INSERT INTO search(search, rank) VALUES ('integrity-check', 1); ROLLBACK")
+
+
+def graphs():
+    """Branches write and merge at random. The model of a branch is the set of writes that it includes."""
+    seen = collections.Counter()
+    for seed in range(SEED * 1000, SEED * 1000 + 6 * SCALE):
+        random_graph(seed, seen)
+    print(dict(seen))
+    assert seen["several bases"] and seen["renumbered"]
+
+
+def expected(writes):
+    notes, replies = {}, {}
+    for step, kind, token in sorted(writes):
+        if kind == "insert":
+            notes[token] = {"a": None, "b": None, "views": 0}
+        elif kind == "delete":
+            del notes[token]
+        elif kind == "reply":
+            replies[step] = token
+        else:
+            notes[token][kind] = notes[token][kind] + 1 if kind == "views" else step
+    return sorted((token, *note.values()) for token, note in notes.items()), [reply for reply in replies.items() if reply[1] in notes]
+
+
+def random_graph(seed, seen):
+    # Without AUTOINCREMENT, only the log shows that an id was reused.
+    rng, names, prunes = random.Random(seed), ["main", "staging", "one", "two"], seed % 2
+    setup = NOTES.format("AUTOINCREMENT" * prunes) + RULES + "SELECT maniac_retain(0)" * prunes
+    dbs = dict(zip(names, branches(setup, *names[1:])))
+    known, commits, ancestors = {name: set() for name in names}, {name: {0} for name in names}, {0: {0}}
+    for step in range(1, 70):
+        name, action = rng.choice(names), rng.random()
+        db, notes = dbs[name], expected(known[name])[0]
+        db.execute("PRAGMA foreign_keys = ON")
+        if action < 0.5:
+            kind = rng.choice(["insert", "insert", "delete", "a", "b", "views", "reply"]) if notes else "insert"
+            token = f"t{step}" if kind == "insert" else rng.choice(notes)[0]
+            unseen = {write[1] for write in set().union(*known.values()) - known[name] if write[2] == token}
+            if "delete" in unseen or kind == "delete" and unseen or kind in unseen & {"a", "b"}:
+                continue
+            db.execute({
+                "insert": "INSERT INTO notes(token) VALUES (?)",
+                "delete": "DELETE FROM notes WHERE token = ?",
+                "reply": f"INSERT INTO replies(note, token) SELECT id, {step} FROM notes WHERE token = ?",
+                "views": "UPDATE notes SET views = views + 1 WHERE token = ?",
+            }.get(kind, f"UPDATE notes SET {kind} = {step} WHERE token = ?"), [token])
+            known[name].add((step, kind, token))
+        elif action < 0.55:
+            call(db, "gc")
+            continue
+        elif action < 0.6 and name in names[2:]:
+            db.close()
+            dbs["main"].executescript(f"SELECT maniac_branch_drop('{name}'); SELECT maniac_branch_create('{name}')")
+            dbs[name], known[name], commits[name] = open_store("s", name), set(known["main"]), set(commits["main"])
+            continue
+        else:
+            source = rng.choice([other for other in names if other != name])
+            where, common = f"seed {seed}, step {step}: {name} merges {source}", commits[name] & commits[source]
+            try:
+                result = call(db, "merge", source)
+            except sqlite3.Error as error:
+                raise AssertionError(where, error, rows(db, "SELECT * FROM maniac_conflicts")) from None
+            if commits[source] <= commits[name]:
+                continue
+            seen.update({"merges": 1, "several bases": int(ancestors[max(common)] != common), "renumbered": int("renumbered" in result)})
+            known[name] |= known[source]
+            commits[name] |= commits[source]
+            found = rows(db, "SELECT token, a, b, views FROM notes ORDER BY token"), rows(db, REPLIES)
+            assert found == expected(known[name]), (where, found, expected(known[name]))
+            assert_indexed(db)
+        commits[name].add(step)
+        ancestors[step] = set(commits[name])
+    for db in dbs.values():
+        assert_sound(db)
+        db.close()
+
+
+def conflicting_bases():
+    """Staging and main resolve the conflict of two features, alike or differently."""
+    second = {"UPDATE t SET a = 2": [(2,)], "DELETE FROM t": []}
+    for sql, here, there, policy in itertools.product(second, *[["ours", "theirs"]] * 3):
+        main, staging, one, two = branches("CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 0)", "staging", "one", "two")
+        one.execute("UPDATE t SET a = 1")
+        two.execute(sql)
+        for db, choice in (main, here), (staging, there):
+            call(db, "merge", "one")
+            call(db, "merge", "two", choice)
+        staging.execute("INSERT INTO t VALUES (9, 9)")
+        if here != there:
+            fails(lambda main=main: call(main, "merge", "staging"), "the merge bases conflict about this row")
+        assert call(main, "merge", "staging", policy)["conflicts"] == (here != there)
+        winner = here if policy == "ours" else there
+        assert rows(main, "SELECT a FROM t") == ([(1,)] if winner == "ours" else second[sql]) + [(9,)]
+
+
+def migrated_bases():
+    """The features change the schema, and write more than a draft keeps in memory."""
+    main, staging, one, two = branches("CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 1), (2, 2)", "staging", "one", "two")
+    one.executescript(f"ALTER TABLE t ADD b; CREATE TABLE large(id INTEGER PRIMARY KEY, v); INSERT INTO large SELECT NULL, zeroblob(3000) FROM {numbers(2000)}")
+    two.executescript("ALTER TABLE t ADD c; CREATE INDEX by_c ON t(c)")
+    main.executescript("SELECT maniac_merge('one'); SELECT maniac_merge('two'); DROP INDEX by_c; DELETE FROM large WHERE id > 5; UPDATE t SET b = 'b' WHERE id = 1")
+    staging.executescript("SELECT maniac_merge('two'); SELECT maniac_merge('one'); UPDATE t SET c = 'c'")
+    main.executescript("SELECT maniac_branch_drop('one'); SELECT maniac_branch_drop('two'); SELECT maniac_retain(0); SELECT maniac_gc()")
+    call(staging, "merge", "main")
+    assert rows(staging, "SELECT a, b, c FROM t") == [(1, "b", "c"), (2, None, "c")]
+    assert rows(staging, "SELECT count(*), (SELECT count(*) FROM sqlite_schema) FROM large") == [(5, 2)]
+
+
+def unmergeable_bases():
+    """Bases that need a collation of the application must agree on the result."""
+    dbs = main, staging, one, two = branches("CREATE TABLE t(id INTEGER PRIMARY KEY, a)", "staging", "one", "two")
+    for db in dbs:
+        db.create_collation("own", lambda left, right: (left > right) - (left < right))
+        db.execute("CREATE INDEX i ON t(a COLLATE own)" if db is main else "SELECT maniac_merge('main')")
+    one.execute("INSERT INTO t VALUES (1, 'x')")
+    two.execute("INSERT INTO t VALUES (2, 'y')")
+    for db in main, staging:
+        db.executescript("SELECT maniac_merge('one'); SELECT maniac_merge('two')")
+    staging.execute("INSERT INTO t VALUES (3, 'z')")
+    assert call(main, "merge", "staging", "dry run")["rows"] == 1
+    staging.execute("DELETE FROM t WHERE id = 1")
+    fails(lambda: call(main, "merge", "staging"), "give different results")
+
+
+def branch_of_a_clone():
+    hub, laptop = clones(NOTES.format("") + RULES)
+    hub.executescript("INSERT INTO notes(token) VALUES ('hub'), ('hub2'), ('hub3'); SELECT maniac_push()")
+    laptop.executescript("INSERT INTO notes(token) VALUES ('laptop'); SELECT maniac_branch_create('draft')")
+    assert call(laptop, "pull")["renumbered"] == {"notes": {"1": 4}}
+    laptop.executescript("SELECT maniac_push(); SELECT maniac_retain(0); SELECT maniac_gc()")
+    draft = open_store("laptop", "draft")
+    draft.executescript("UPDATE notes SET a = 'edit'; INSERT INTO notes(token) VALUES ('draft'); INSERT INTO replies SELECT id, id, token FROM notes")
+    assert call(laptop, "merge", "draft")["renumbered_source"] == {"notes": {"1": 4, "2": 5}}
+    call(draft, "merge", "main")
+    for db in laptop, draft:
+        assert rows(db, "SELECT id, token, a FROM notes") == [(1, "hub", None), (2, "hub2", None), (3, "hub3", None), (4, "laptop", "edit"), (5, "draft", None)]
+        assert rows(db, REPLIES) == [("draft", "draft"), ("laptop", "laptop")]
+        assert_indexed(db)
+
+
+def reused_ids():
+    """One side deletes its last row and inserts another, while the other side uses the old row."""
+    uses = "UPDATE notes SET a = 'old' WHERE token = 'old'", "INSERT INTO replies VALUES (1, 2, 'old')"
+    for rules, use, way, replacer, policy in itertools.product(["", RULES], uses, ["merge", "pull", "later pull"], [0, 1], ["ours", "theirs"]):
+        setup = NOTES.format("") + rules + "INSERT INTO notes(token) VALUES ('first'), ('old')"
+        sides = ours, theirs = branches(setup, "dev") if way == "merge" else clones(setup)
+        print(bool(rules), use, way, replacer, policy)
+        ours.execute("PRAGMA foreign_keys = ON")
+        sides[replacer].executescript("DELETE FROM notes WHERE id = 2; INSERT INTO notes(token) VALUES ('new')")
+        if way == "later pull":
+            sides[1 - replacer].executescript("UPDATE notes SET b = 1 WHERE id = 1; SELECT maniac_push()")
+            fails(lambda db=sides[replacer]: call(db, "push"), "pull first")
+            call(sides[replacer], "pull")
+        sides[1 - replacer].execute(use)
+        request = [ours, "merge", "dev"] if way == "merge" else call(theirs, "push") and [ours, "pull"]
+        fails(lambda request=request: call(*request), "conflict" if rules else "reused its id")
+        assert call(*request, policy)["conflicts"]
+        assert value(ours, "SELECT count(*) FROM notes WHERE a != token") == 0 and rows(ours, REPLIES) in ([], [("old", "old")])
+        assert value(ours, "SELECT count(*) FROM search('new')") == bool(rules or policy == ["ours", "theirs"][replacer])
+        assert_indexed(ours)
+        for db in sides:
+            db.close()
+
+    main, dev = branches(NOTES.format("") + "INSERT INTO notes(token) VALUES ('old')", "dev")
+    main.executescript("DELETE FROM notes; SELECT maniac_revert(maniac_head()); UPDATE notes SET a = 1")
+    dev.execute("UPDATE notes SET b = 2")
+    call(main, "merge", "dev")
+    assert rows(main, "SELECT a, b FROM notes") == [(1, 2)]
+
+
+run_case(globals())

@@ -1,0 +1,195 @@
+//! Chooses ids so that a row has the same one in the base and on both sides, and no other row has it.
+//!
+//! ```text
+//!            base     keeper       other side
+//!   before   1: x     1: y, 2: x   1: x, 2: z
+//!   after    2: x     1: y, 2: x   2: x, 3: z
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maniac_changeset::Op;
+use maniac_diff::match_tables;
+use maniac_history::schema_of;
+use maniac_sqlite_format::quote_identifier;
+use maniac_store::Snapshot;
+use rusqlite::Connection;
+
+use super::ids::{NewIds, RowsById, changed_ids, tables_with_ids};
+use super::ledger::{self, Ledger, merge_event};
+use super::trace::{Ids, Node, Tracer};
+use crate::error::{MergeError, Result};
+use crate::planner::{Renumbered, changes};
+use crate::spool::Spool;
+
+/// The index of our side in a pair.
+pub const OURS: usize = 0;
+/// The index of their side in a pair.
+pub const THEIRS: usize = 1;
+
+/// The rows that move before a merge compares its three versions.
+#[derive(Default)]
+pub struct Alignment {
+    pub base: NewIds,
+    pub sides: [NewIds; 2],
+    /// The ids that a side has freed, and that the other side uses. They are recorded, so that the
+    /// deletion of their rows is known without the log.
+    freed: [Vec<(String, i64)>; 2],
+}
+
+/// The versions of a merge.
+pub struct Aligner<'a> {
+    pub ledger: &'a Ledger,
+    pub base: &'a Node,
+    pub sides: [&'a Node; 2],
+    /// The side whose rows do not move.
+    pub keeper: usize,
+}
+
+fn unmatched(table: &str, reason: String) -> MergeError {
+    MergeError::UnmatchedRows { table: table.to_owned(), reason }
+}
+
+impl Aligner<'_> {
+    /// Aligns the tables with these lower-case names.
+    pub fn run(&self, tables: &BTreeSet<String>) -> Result<Alignment> {
+        let mut alignment = Alignment::default();
+        if tables.is_empty() {
+            return Ok(alignment);
+        }
+        self.check_renames()?;
+        let [ours, theirs] = self.sides.map(|side| changes(&self.base.snapshot, &side.snapshot));
+        let (changes, schema) = ([ours?.0, theirs?.0], schema_of(&self.base.snapshot)?);
+        for table in tables_with_ids(&schema).filter(|table| tables.contains(&table.name.to_ascii_lowercase())) {
+            if changes.iter().any(|changes| changes.tables().contains(&table.name.to_ascii_lowercase())) {
+                self.align(&table.name, &changes, &mut alignment)?;
+            }
+        }
+        Ok(alignment)
+    }
+
+    /// Fails if rows of a renamed table have moved, because the ledger knows a table by its name.
+    fn check_renames(&self) -> Result<()> {
+        for side in self.sides {
+            let pairs = match_tables(&*schema_of(&self.base.snapshot)?, &*schema_of(&side.snapshot)?);
+            for (old, new) in
+                pairs.into_iter().filter_map(|pair| pair.old.zip(pair.new)).filter(|(old, new)| old.name != new.name)
+            {
+                let Some(rows) = RowsById::open(&self.base.snapshot, &old.name)? else { continue };
+                for (name, side) in self.sides.iter().flat_map(|side| [(&old.name, side), (&new.name, side)]) {
+                    let ids = Tracer::new(self.ledger, name, true).changed_ids(self.base, side)?;
+                    if ids.into_iter().try_fold(false, |found, id| Result::Ok(found || rows.has(id)?))? {
+                        let reason = format!(
+                            "it was renamed to {} beside a renumbering; rename it back for this merge",
+                            new.name
+                        );
+                        return Err(unmatched(&old.name, reason));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn align(&self, table: &str, changes: &[Spool; 2], out: &mut Alignment) -> Result<()> {
+        let [base, ours, theirs] =
+            [self.base, self.sides[OURS], self.sides[THEIRS]].map(|node| RowsById::open(&node.snapshot, table));
+        let (Some(base), Some(ours), Some(theirs)) = (base?, ours?, theirs?) else { return Ok(()) };
+        let (rows, tracer, mut suspects) = ([ours, theirs], Tracer::new(self.ledger, table, true), BTreeSet::new());
+        for side in [OURS, THEIRS] {
+            // A row that has taken the id of another one looks like an update.
+            let updated = changed_ids(&changes[side], table, Op::Update)?;
+            if let Some(counter) = rows[1 - side].counter()? {
+                for &id in
+                    changed_ids(&changes[side], table, Op::Insert)?.iter().chain(&updated).filter(|id| **id <= counter)
+                {
+                    out.freed[1 - side].extend((!rows[1 - side].has(id)?).then(|| (table.to_owned(), id)));
+                }
+            }
+            suspects.extend(updated.into_iter().chain(tracer.changed_ids(self.base, self.sides[side])?));
+        }
+        let mut suspects = Vec::from_iter(suspects.into_iter().map(Some));
+        base.retain_present(&mut suspects)?;
+        suspects.retain(Option::is_some);
+        let follow = |side: usize| {
+            let found = tracer.follow(self.base, self.sides[side], suspects.clone())?;
+            distinct(table, [&base, &rows[side]], &suspects, found)
+        };
+        let (keeper, mover) = (self.keeper, 1 - self.keeper);
+        let (kept, moving) = (follow(keeper)?, follow(mover)?);
+        let mut last_id = base.last_id()?.max(rows[OURS].last_id()?).max(rows[THEIRS].last_id()?);
+        let mut unused = || {
+            last_id = last_id
+                .checked_add(1)
+                .ok_or_else(|| unmatched(table, "it has no unused id above its largest".into()))?;
+            Result::Ok(last_id)
+        };
+        let inherited = BTreeSet::from_iter(moving.iter().flatten());
+        for ((&old, kept), moving) in suspects.iter().flatten().zip(kept).zip(&moving) {
+            let id = match (kept, *moving) {
+                (Some(id), _) => id,
+                (None, Some(id)) if !rows[keeper].has(id)? => id,
+                (None, None) if !rows[keeper].has(old)? && !rows[mover].has(old)? => old,
+                (None, _) => unused()?,
+            };
+            out.base.insert(table, old, id);
+            out.sides[mover].insert(table, moving.unwrap_or(id), id);
+            if !inherited.contains(&id) && rows[mover].has(id)? {
+                out.sides[mover].insert(table, id, unused()?);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Where several rows seem to have become one, keeps the one that is unchanged. The others have
+/// lost a conflict, or the log of their deletion is pruned.
+fn distinct(table: &str, [base, side]: [&RowsById; 2], old: &Ids, mut new: Ids) -> Result<Ids> {
+    let mut claims = BTreeMap::<i64, Vec<(usize, i64)>>::new();
+    for (n, (old, new)) in old.iter().zip(&new).enumerate().filter_map(|(n, (old, new))| Some((n, old.zip(*new)?))) {
+        claims.entry(new).or_default().push((n, old));
+    }
+    for (id, claims) in claims.into_iter().filter(|(_, claims)| claims.len() > 1) {
+        let mut record = side.record(id)?;
+        for (n, old) in claims {
+            let before = base.record(old)?;
+            new[n] = record.take_if(|record| before.as_ref() == Some(record)).map(|_| id);
+        }
+        if record.is_some() {
+            let branch = side.snapshot.store().refs().branch_by_id(side.snapshot.branch())?.name;
+            let reason = format!("several rows have had the id {id} on \"{branch}\"; give the row an unused id there");
+            return Err(unmatched(table, reason));
+        }
+    }
+    Ok(new)
+}
+
+impl Alignment {
+    /// Records the changed ids of a merge whose result `db` has. `renumbered` are the planner's
+    /// rows, and `renamed` its tables. Returns the rows of each side that exist under a new id.
+    pub fn record(
+        &self,
+        db: &Connection,
+        [ours, theirs]: [&Snapshot; 2],
+        renumbered: &[Renumbered],
+        renamed: &[(String, String)],
+    ) -> Result<[Vec<Renumbered>; 2]> {
+        let exists = |Renumbered { table, new, .. }: &Renumbered| {
+            let table = renamed.iter().find(|(old, _)| old == table).map_or(table, |(_, new)| new);
+            db.prepare(&format!("SELECT 1 FROM main.{} WHERE _rowid_ = ?", quote_identifier(table)))?.exists([new])
+        };
+        let mut moved = [Vec::new(), Vec::new()];
+        for (side, ids) in [self.sides[OURS].clone().with(renumbered), self.sides[THEIRS].clone()].iter().enumerate() {
+            let event = merge_event(ours.store(), ours.branch(), theirs.version(), side);
+            for (table, id) in &self.freed[side] {
+                ledger::record(db, &(event.clone(), table.clone(), *id), None)?;
+            }
+            for row in ids.rows() {
+                let new = exists(&row)?.then_some(row.new);
+                ledger::record(db, &(event.clone(), row.table.clone(), row.old), new)?;
+                moved[side].extend(new.map(|_| row));
+            }
+        }
+        Ok(moved)
+    }
+}

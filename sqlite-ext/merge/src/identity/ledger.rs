@@ -1,0 +1,106 @@
+//! Records in `maniac_changed_ids` the ids that have come to mean another row.
+//!
+//! The table is part of the database, so its rows commit with their merge, outlive the log, and
+//! reach every branch that includes that merge.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maniac_base::{BranchId, Version};
+use maniac_history::schema_of;
+use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_store::{Snapshot, Store};
+use rusqlite::Connection;
+
+use crate::error::Result;
+
+const TABLE: &str = "maniac_changed_ids";
+const COLUMNS: &str = "event TEXT, table_name TEXT, old_id INTEGER, new_id INTEGER";
+
+/// Versions are those of one store, but the records also reach its clones.
+fn name_of(store: &Store) -> String {
+    format!("{:016x}", store.id().halves()[1])
+}
+
+/// Names one side of a merge: 0 is the branch, and 1 the source. A branch merges a version once.
+pub fn merge_event(store: &Store, branch: BranchId, source: Version, side: usize) -> String {
+    format!("merge/{}/{}/{source}/{}", name_of(store), branch.0, ["ours", "theirs"][side])
+}
+
+/// Names the push that creates the origin's commit with this number.
+pub fn push_event(store: &Store, commit: u64) -> String {
+    format!("push/{}/{commit}", name_of(store))
+}
+
+/// The event, the table and the old id of a record.
+pub type RecordKey = (String, String, i64);
+
+/// Records that a row has moved to `new`, or is gone.
+pub fn record(db: &Connection, (event, table, old): &RecordKey, new: Option<i64>) -> Result<()> {
+    db.execute_batch(&format!(
+        "CREATE TABLE IF NOT EXISTS main.{TABLE}({COLUMNS}, PRIMARY KEY (table_name, event, old_id)) WITHOUT ROWID"
+    ))?;
+    db.execute(&format!("INSERT OR REPLACE INTO main.{TABLE} VALUES (?, ?, ?, ?)"), (event, table, old, new))?;
+    Ok(())
+}
+
+pub fn remove(db: &Connection, (event, table, old): &RecordKey) -> Result<()> {
+    db.execute(
+        &format!("DELETE FROM main.{TABLE} WHERE (event, table_name, old_id) = (?, ?, ?)"),
+        (event, table, old),
+    )?;
+    Ok(())
+}
+
+/// The records of some snapshots.
+pub struct Ledger(Vec<Connection>);
+
+impl Ledger {
+    pub fn open(snapshots: &[&Snapshot]) -> Result<Ledger> {
+        let mut connections = Vec::new();
+        for snapshot in snapshots {
+            connections.extend(schema_of(snapshot)?.table(TABLE).map(|_| to_snapshot(snapshot)).transpose()?);
+        }
+        Ok(Ledger(connections))
+    }
+
+    /// Returns the number of records.
+    pub fn count(&self) -> Result<i64> {
+        let count = |db: &Connection| {
+            Ok(db.query_row(&format!("SELECT count(*) FROM {TABLE}"), [], |row| row.get::<_, i64>(0))?)
+        };
+        self.0.iter().map(count).sum()
+    }
+
+    /// Returns true if a merge in this store has changed an id of the table.
+    pub fn has_merges(&self, store: &Store, table: &str) -> Result<bool> {
+        let sql = format!("SELECT 1 FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'");
+        let prefix = format!("merge/{}/", name_of(store));
+        self.0.iter().try_fold(false, |found, db| Ok(found || db.prepare(&sql)?.exists([table, &prefix])?))
+    }
+
+    /// Returns the new ids by the old ones. A row without a new id is gone.
+    pub fn of_event(&self, event: &str, table: &str) -> Result<BTreeMap<i64, Option<i64>>> {
+        let mut ids = Vec::new();
+        for db in &self.0 {
+            let mut query =
+                db.prepare(&format!("SELECT old_id, new_id FROM {TABLE} WHERE table_name = ? AND event = ?"))?;
+            ids.extend(query.query_map([table, event], |row| Ok((row.get(0)?, row.get(1)?)))?);
+        }
+        Ok(ids.into_iter().collect::<rusqlite::Result<_>>()?)
+    }
+
+    /// Returns the records of pushes that an older ledger lacks.
+    pub fn pushes_since(&self, older: &Ledger, table: &str) -> Result<BTreeSet<RecordKey>> {
+        Ok(&self.pushes(table)? - &older.pushes(table)?)
+    }
+
+    fn pushes(&self, table: &str) -> rusqlite::Result<BTreeSet<RecordKey>> {
+        let mut keys = Vec::new();
+        for db in &self.0 {
+            let mut query =
+                db.prepare(&format!("SELECT event, old_id FROM {TABLE} WHERE table_name = ? AND event > 'push/'"))?;
+            keys.extend(query.query_map([table], |row| Ok((row.get(0)?, table.to_owned(), row.get(1)?)))?);
+        }
+        keys.into_iter().collect()
+    }
+}

@@ -1,0 +1,98 @@
+//! Finds ids that have passed from a deleted row to a new one, which a difference shows as an update.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use maniac_changeset::Op;
+use maniac_history::schema_of;
+use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::private_connection::to_branch;
+use maniac_sqlite_host::{Atomic, Branch, edit_draft};
+use maniac_store::Snapshot;
+use maniac_sync::Tracking;
+
+use super::ids::{RowsById, changed_ids, tables_with_ids};
+use super::ledger::{self, Ledger, push_event};
+use super::trace::{Node, Tracer, read_log};
+use crate::apply::guard::SettingsGuard;
+use crate::conflict::{Conflict, Kind};
+use crate::error::Result;
+use crate::planner::changes;
+use crate::rules::Rules;
+use crate::spool::each;
+
+/// Returns those of the seemingly updated rows that `side` has deleted.
+pub fn replaced(ledger: &Ledger, [base, side]: [&Node; 2], table: &str, updated: &[i64]) -> Result<Vec<i64>> {
+    if updated.is_empty() || RowsById::open(&base.snapshot, table)?.is_none() {
+        return Ok(Vec::new());
+    }
+    let tracer = Tracer::new(ledger, table, ledger.has_merges(base.snapshot.store(), table)?);
+    let found = tracer.follow(base, side, updated.iter().copied().map(Some).collect())?;
+    Ok(updated.iter().zip(found).filter(|(id, now)| Some(**id) != *now).map(|(id, _)| *id).collect())
+}
+
+/// Returns a base without the rows. Each then collides with its successor, as two new rows do.
+pub fn without(base: &Snapshot, rows: &BTreeSet<(String, i64)>) -> Result<Snapshot> {
+    edit_draft(base, |db| {
+        let _guard = SettingsGuard::new(db)?;
+        for (table, id) in rows {
+            db.execute(&format!("DELETE FROM main.{} WHERE _rowid_ = ?", quote_identifier(table)), [id])?;
+        }
+        Ok(())
+    })
+}
+
+/// Gives the conflicts of these rows their true cause.
+pub fn explain(conflicts: &mut [Conflict], rows: &BTreeSet<(String, i64)>) {
+    for Conflict { table, key, reason, .. } in conflicts.iter_mut().filter(|conflict| conflict.kind == Kind::Both) {
+        let id = key.trim_end_matches('}').rsplit(':').next().and_then(|id| id.parse().ok());
+        if let Some(id) = id.filter(|id| rows.contains(&(table.clone(), *id))) {
+            *reason = Some(format!(
+                "one side deleted row {id} of \"{table}\" and reused its id, which the other side uses too (give the \
+                 new row another id; AUTOINCREMENT prevents reuse)"
+            ));
+        }
+    }
+}
+
+/// Records the ids that `head` has reused since the last push, and returns true if that took a
+/// commit. Other clones could not detect them, because they see only the net effect of a push.
+pub fn record_reused_ids(main: &Branch, tracking: &Tracking, head: &Snapshot) -> Result<bool> {
+    if tracking.commits() == 0 {
+        return Ok(false);
+    }
+    let (base, schema) = (head.merge_bases(&tracking.snapshot)?.newest, schema_of(head)?);
+    if tables_with_ids(&schema).next().is_none() || !may_have_deleted(&base, head)? {
+        return Ok(false);
+    }
+    let (ledger, pushed, (changes, _)) = (Ledger::open(&[head])?, Ledger::open(&[&base])?, changes(&base, head)?);
+    let (event, nodes) = (push_event(&main.store, tracking.commits() + 1), [&base, head].map(Node::stored));
+    let (mut needed, mut recorded) = (BTreeSet::new(), BTreeSet::new());
+    let rules = Rules::read(head)?;
+    for table in tables_with_ids(&schema).map(|table| &table.name).filter(|table| !rules.is_local(table)) {
+        let ids = replaced(&ledger, nodes.each_ref(), table, &changed_ids(&changes, table, Op::Update)?)?;
+        needed.extend(ids.into_iter().map(|id| (event.clone(), table.clone(), id)));
+        // The records of a push that has failed may be wrong after a pull.
+        recorded.extend(ledger.pushes_since(&pushed, table)?);
+    }
+    if needed != recorded {
+        let db = &to_branch(&main.store, main.id)?;
+        // The connection that has started a sync may be closing while it holds the write lock.
+        db.busy_timeout(Duration::from_secs(1))?;
+        let atomic = Atomic::begin(db, main.vfs, true)?;
+        recorded.iter().try_for_each(|key| ledger::remove(db, key))?;
+        needed.iter().try_for_each(|key| ledger::record(db, key, None))?;
+        atomic.commit()?;
+    }
+    Ok(needed != recorded)
+}
+
+/// Returns false if the log shows that a comparison would find no reused id.
+fn may_have_deleted(base: &Snapshot, head: &Snapshot) -> Result<bool> {
+    let (merge, mut found) = (head.merge_of(base), false);
+    read_log(head, base.version(), (head.version(), head.branch()), &mut |entry| {
+        found |= !entry.fast_forward && (entry.derived || entry.references.is_some() || Some(entry.version) == merge);
+        each(&entry.changeset, |_, change| found |= change.op == Op::Delete)
+    })?;
+    Ok(found)
+}

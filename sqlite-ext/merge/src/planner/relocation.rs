@@ -1,0 +1,67 @@
+//! Finds all that must follow when rows of one snapshot move to other ids.
+
+use std::collections::{HashMap, HashSet};
+
+use maniac_diff::match_tables;
+use maniac_history::schema_of;
+use maniac_store::Snapshot;
+
+use super::lineages::{Schemas, lineages};
+use super::plan::{Index, IndexStep, MergePlan, Renumbered};
+use super::renumbering::{Constraints, feeds, id_column};
+use super::tables::Decision;
+use super::virtual_tables::{Content, SearchInputs, virtual_tables};
+use crate::error::Result;
+use crate::spool::Spool;
+
+/// For each table with moved rows, the tables and columns that hold its ids.
+pub type IdColumns = HashMap<String, Vec<(String, String)>>;
+
+/// Returns the steps for the indexes, and the columns to update.
+pub fn plan_relocation(
+    snapshot: &Snapshot,
+    constraints: &Constraints,
+    rows: Vec<Renumbered>,
+) -> Result<(MergePlan, IdColumns)> {
+    let (schema, unchanged) = (schema_of(snapshot)?, Spool::default());
+    let lineages = lineages(&schema, match_tables(&schema, &schema), match_tables(&schema, &schema));
+    let searches = SearchInputs {
+        schemas: &Schemas { base: schema.clone(), ours: schema.clone(), theirs: schema.clone() },
+        snapshots: [snapshot; 3],
+        changes: [&unchanged; 2],
+        lineages: &lineages,
+        decisions: &Vec::from_iter(lineages.iter().map(Decision::ours)),
+    }
+    .find()?;
+    let (mut plan, mut all, mut indexes) = (MergePlan::default(), IdColumns::new(), virtual_tables(&schema));
+    indexes.retain(|name, _| !searches.contains(name));
+    for name in HashSet::<&String>::from_iter(rows.iter().map(|row| &row.table)) {
+        let mut columns =
+            schema.table(name).and_then(|table| id_column(table)).map_or_else(Vec::new, |id| constraints.referring(id));
+        for column in columns.clone() {
+            let Some(table) = schema.table(&column.0) else { continue };
+            let is_id = id_column(table) == Some(column);
+            let moved = rows.iter().filter(|row| is_id && row.table == *name);
+            plan.renumbered.extend(moved.map(|row| Renumbered { table: table.name.clone(), ..*row }));
+            for (name, index) in &indexes {
+                match &index.content {
+                    Content::External { table: content, .. }
+                        if content.eq_ignore_ascii_case(&table.name) || feeds(&schema, table, name) =>
+                    {
+                        plan.indexes.push(Index { table: name.clone(), step: IndexStep::Rebuild });
+                    }
+                    _ if !is_id || !feeds(&schema, table, name) => {}
+                    Content::Entries { columns: names, .. } => columns.push((name.clone(), names[0].clone())),
+                    _ => columns.push((name.clone(), "rowid".into())),
+                }
+            }
+        }
+        all.insert(name.clone(), columns);
+    }
+    searches.add_to(&mut plan);
+    for index in &mut plan.searches {
+        // Each document comes from the one version, as that of a row which only we have inserted.
+        index.versions = [None, index.versions[1].take(), None];
+    }
+    Ok((plan, all))
+}

@@ -1,0 +1,120 @@
+//! Handles the values about which merge bases conflict. Each side has resolved those conflicts on
+//! its own, so such a value is a conflict again unless both sides have it alike.
+
+use std::collections::HashMap;
+
+use maniac_changeset::{Change, Op, TableHeader, Target};
+use maniac_history::{columns, row, schema_of, sql_literal};
+use maniac_sqlite_format::{Schema, TableKind, quote_identifier};
+use maniac_sqlite_host::{edit_draft, is_constraint, is_refusal};
+use maniac_store::Snapshot;
+
+use crate::apply::guard::SettingsGuard;
+use crate::apply::table::defined;
+use crate::conflict::{Conflict, Kind, Policy};
+use crate::error::Result;
+use crate::planner::changes;
+
+const REASON: &str = "the merge bases conflict about this row, and the branches disagree about it";
+
+/// The disputed columns by table and key. `None` stands for the existence of the row.
+pub struct Disputes(HashMap<(String, Vec<u8>), Option<Vec<String>>>);
+
+fn written<'n>(names: &'n [String], change: &Change<'_>) -> impl Iterator<Item = (&'n String, String)> {
+    change.new.into_iter().flat_map(defined).map(|(n, value)| (&names[n], sql_literal(&value)))
+}
+
+impl Disputes {
+    /// Compares the two results of merging the bases. Returns `None` if they differ in the schema,
+    /// or in rows that have no key to find them by.
+    pub fn between(base: &Snapshot, rival: &Snapshot) -> Result<Option<Disputes>> {
+        let ((changes, mut is_unknown), schema, mut rows) = (changes(base, rival)?, schema_of(rival)?, HashMap::new());
+        changes.for_each(&mut |header, change| {
+            let target = Target::of(&header);
+            if let Some(table) = schema.table(target.table).filter(|table| table.kind == TableKind::Ordinary) {
+                is_unknown |= target.null_key || table.key.is_empty();
+                let names = written(&columns(&schema, &header), &change).map(|(name, _)| name.clone()).collect();
+                rows.insert((table.name.clone(), change.key(&header)), (change.op == Op::Update).then_some(names));
+            }
+        })?;
+        // Beside disputed rows, the differences of virtual tables are taken for those of their indexes.
+        is_unknown |= rows.is_empty() && changes.rows() > 0;
+        Ok((!is_unknown).then_some(Disputes(rows)))
+    }
+
+    /// Returns the disputed values that a change writes, or `None` if it touches nothing disputed.
+    fn values<'n>(
+        &self,
+        names: &'n [String],
+        header: &TableHeader<'_>,
+        change: &Change<'_>,
+    ) -> Option<Vec<(&'n String, String)>> {
+        let disputed = self.0.get(&(header.name.to_owned(), change.key(header)))?;
+        let is_disputed = |name| change.op == Op::Insert || disputed.as_ref().is_none_or(|names| names.contains(name));
+        let values = Vec::from_iter(written(names, change).filter(|(name, _)| is_disputed(name)));
+        (change.op == Op::Delete || !values.is_empty()).then_some(values)
+    }
+
+    /// Returns the conflicts between the sides, and a base that has the losing side's disputed
+    /// values, so that a three-way merge takes the winner's.
+    pub fn settle(
+        &self,
+        base: &Snapshot,
+        [ours, theirs]: [&Snapshot; 2],
+        policy: Policy,
+    ) -> Result<(Snapshot, Vec<Conflict>)> {
+        let (schema, mut conflicts) = (schema_of(theirs)?, Vec::new());
+        changes(ours, theirs)?.0.for_each(&mut |header, change| {
+            let names = columns(&schema, &header);
+            if self.values(&names, &header, &change).is_some() {
+                let mut row = row(header.name, &names, &header, &change);
+                let current = row.old.take();
+                conflicts
+                    .push(Conflict { reason: Some(REASON.into()), ..Conflict::of_change(Kind::Both, row, current) });
+            }
+        })?;
+        let loser = if policy == Policy::Ours { theirs } else { ours };
+        let (schemas, mut statements) = ([schema_of(base)?, schema_of(loser)?], Vec::new());
+        changes(base, loser)?.0.for_each(&mut |header, change| {
+            let sql = self.statement([&schemas[0], &schemas[1]], &header, &change);
+            statements.extend(sql.map(|sql| (change.op, header.name.to_owned(), sql)));
+        })?;
+        statements.sort_by_key(|(op, ..)| (*op != Op::Delete, *op == Op::Insert));
+        let base = edit_draft(base, |db| {
+            let _guard = SettingsGuard::new(db)?;
+            db.pragma_update(None, "ignore_check_constraints", true)?;
+            for (_, table, sql) in statements {
+                match db.execute_batch(&sql) {
+                    Err(error) if is_constraint(&error) || is_refusal(&error) => {
+                        let reason = "the merge bases conflict about its rows (check the result with maniac_diff)";
+                        conflicts.push(Conflict::of_object("table", &table, reason, policy));
+                    }
+                    done => done?,
+                }
+            }
+            Result::Ok(())
+        })?;
+        Ok((base, conflicts))
+    }
+
+    /// Spells the disputed part of a side's change, for the columns that the base has.
+    fn statement(&self, [base, side]: [&Schema; 2], header: &TableHeader<'_>, change: &Change<'_>) -> Option<String> {
+        let (names, known) = (columns(side, header), &base.table(header.name)?.columns);
+        let values = self.values(&names, header, change)?.into_iter();
+        let values = values.filter(|(name, _)| known.iter().any(|column| column.name == **name));
+        let lists = |pairs: Vec<(&String, String)>| {
+            let (names, values): (Vec<_>, Vec<_>) =
+                pairs.into_iter().map(|(name, value)| (quote_identifier(name), value)).unzip();
+            (names.join(", "), values.join(", "))
+        };
+        let key = defined(change.keyed()).filter(|(n, _)| header.is_key(*n));
+        let (key, id) = lists(key.map(|(n, value)| (&names[n], sql_literal(&value))).collect());
+        let (table, (names, values)) = (quote_identifier(header.name), lists(values.collect()));
+        Some(match change.op {
+            Op::Delete => format!("DELETE FROM {table} WHERE ({key}) = ({id})"),
+            Op::Insert => format!("INSERT OR ABORT INTO {table}({names}) VALUES ({values})"),
+            Op::Update if names.is_empty() => return None,
+            Op::Update => format!("UPDATE OR ABORT {table} SET ({names}) = ({values}) WHERE ({key}) = ({id})"),
+        })
+    }
+}

@@ -1,0 +1,84 @@
+//! Merges several merge bases into a virtual one, as Git's recursive merge does.
+//!
+//! The result is a draft, so nothing is committed. If the bases conflict, they are merged under both
+//! policies, and `disputes` handles the values in which the two results differ. See
+//! docs/design/125-row-identity-and-virtual-bases.md.
+
+pub mod disputes;
+
+use std::collections::HashMap;
+
+use maniac_base::{Kind, Version};
+use maniac_store::{MAX_BASE_DEPTH, MergeBases, Snapshot, StoreError};
+
+use self::disputes::Disputes;
+use crate::conflict::Policy;
+use crate::error::Result;
+use crate::identity::trace::Node;
+
+/// A stored or a virtual merge base.
+#[derive(Clone)]
+pub struct Base {
+    pub node: Node,
+    /// The result under the other policy, if the bases conflict.
+    pub rival: Option<Node>,
+}
+
+impl Base {
+    pub fn stored(snapshot: &Snapshot) -> Base {
+        Base { node: Node::stored(snapshot), rival: None }
+    }
+}
+
+/// Merges two nodes into a draft, and also returns true if they had conflicts.
+pub type MergeDrafts<'m> = &'m dyn Fn(&Base, [&Node; 2], Policy) -> Result<(Node, bool)>;
+
+/// Returns the one base for a merge. Returns `None` if a needed version is pruned, or if the bases
+/// cannot be merged without the user or without the application's functions.
+pub fn build(bases: &MergeBases, merge: MergeDrafts<'_>) -> Result<Option<Base>> {
+    match (Builder { merge, built: HashMap::new() }).build(bases, 0) {
+        Err(error) if error.kind() == Kind::Input => {
+            tracing::debug!("the merge bases cannot be merged; planning from each");
+            Ok(None)
+        }
+        built => built,
+    }
+}
+
+struct Builder<'m> {
+    merge: MergeDrafts<'m>,
+    built: HashMap<Vec<Version>, Base>,
+}
+
+impl Builder<'_> {
+    fn build(&mut self, bases: &MergeBases, depth: usize) -> Result<Option<Base>> {
+        if !bases.pruned.is_empty() || depth > MAX_BASE_DEPTH {
+            return Ok(None);
+        }
+        let all = Vec::from_iter([&bases.newest].into_iter().chain(&bases.others).cloned());
+        let versions = Vec::from_iter(all.iter().map(Snapshot::version));
+        if let Some(base) = self.built.get(&versions) {
+            return Ok(Some(base.clone()));
+        }
+        let mut merged = Base::stored(&bases.newest);
+        // Checkpoints keep the bases that this order needs.
+        for (n, next) in all.iter().enumerate().skip(1) {
+            let below = match next.merge_bases_with(&all[..n]) {
+                Err(StoreError::HistoryPruned { .. }) => return Ok(None),
+                below => below?,
+            };
+            let (Some(below), next) = (self.build(&below, depth + 1)?, Node::stored(next)) else { return Ok(None) };
+            let (node, has_conflicts) = (self.merge)(&below, [&merged.node, &next], Policy::Ours)?;
+            let rival = merged.rival.or(has_conflicts.then_some(merged.node));
+            let rival = rival.map(|rival| (self.merge)(&below, [&rival, &next], Policy::Theirs)).transpose()?;
+            merged = Base { node, rival: rival.map(|(rival, _)| rival) };
+        }
+        if let Some(rival) = &merged.rival
+            && Disputes::between(&merged.node.snapshot, &rival.snapshot)?.is_none()
+        {
+            return Ok(None);
+        }
+        self.built.insert(versions, merged.clone());
+        Ok(Some(merged))
+    }
+}
