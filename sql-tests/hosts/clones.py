@@ -217,7 +217,8 @@ def simulate(rng):
     for step in range(500):
         name = rng.choice(sorted(devices))
         db, action, token = devices[name], rng.random(), f"<{step}>"
-        policy = rng.choice(["ours", "theirs"])
+        winner = rng.choice(["ours", "theirs"])
+        policy = f"{winner}, merge schemas"
         if action < 0.25:
             note = db.execute("INSERT INTO notes(token) VALUES (?)", [token]).lastrowid
             db.execute("INSERT INTO replies(note, token) VALUES (?, ?)", [note, token])
@@ -247,13 +248,13 @@ def simulate(rng):
             clock = {"FAKETIME": rng.choice(["-400d", "+400d", "-1h"]), "DONT_FAKE_MONOTONIC": "1"}
             if "MANIAC_WRONG_CLOCKS" in os.environ:
                 clock["LD_PRELOAD"] = next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
-            for command in ["pull", "--on-conflict", policy], ["push"]:
+            for command in ["pull", "--on-conflict", winner, "--merge-schemas"], ["push"]:
                 subprocess.run([MANIAC, *command, f"{name}.maniac"], env=clock, check=True, stdout=subprocess.DEVNULL)
         else:
             call(db, "pull", policy)
             call(db, "push")
     for db in list(devices.values()) * 2:
-        call(db, "pull", "theirs")
+        call(db, "pull", "theirs, merge schemas")
         call(db, "push")
     assert lost_responses and delayed, "no request or response was lost"
     result = clone("result")

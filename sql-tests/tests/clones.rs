@@ -55,3 +55,13 @@ fn an_origin_can_be_in_s3() {
 fn random_devices_converge_with_wrong_clocks() {
     run_cases_with("clones.py", &["simulation"], &[("MANIAC_WRONG_CLOCKS", "1".as_ref())]);
 }
+
+#[test]
+fn rows_merge_within_one_release() {
+    run_cases("releases.py", &["same_upgrade", "orders_of_upgrades", "rules_across_an_upgrade", "bookkeeping"]);
+}
+
+#[test]
+fn an_upgrade_loses_nothing_silently() {
+    run_cases("releases.py", &["unexplained_differences", "pruned_history", "branches"]);
+}

@@ -517,6 +517,9 @@ pub struct Pull {
     /// Give the local row a new id if both sides inserted one id, as if all tables had that rule
     #[arg(long)]
     pub renumber: bool,
+    /// Merge a different schema as a branch merge does, instead of asking for an upgrade
+    #[arg(long)]
+    pub merge_schemas: bool,
     /// Fetch, but only report what the merge would do
     #[arg(long)]
     pub dry_run: bool,

@@ -28,7 +28,7 @@ pub fn clone(context: &Context, args: CloneArgs) -> Result {
 
 pub fn pull(context: &Context, args: &Pull) -> Result {
     let session = open(context, &args.store)?;
-    let options = args.policy.with(&[(args.renumber, "renumber"), (args.dry_run, "dry run")]);
+    let options = args.policy.with(&[(args.renumber, "renumber"), (args.merge_schemas, "merge schemas"), (args.dry_run, "dry run")]);
     merge::report(context, &session, "Pulled", args.dry_run, session.json("SELECT maniac_pull(?)", [options]))
 }
 

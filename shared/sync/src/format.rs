@@ -36,6 +36,15 @@ pub struct Position {
     pub id: u64,
 }
 
+impl Position {
+    /// Returns the position of the next commit, from a random id. The lowest 16 bits of its id are
+    /// those of its parent plus one if and only if it is an upgrade.
+    pub fn next(self, id: u64, is_upgrade: bool) -> Position {
+        let marked = id & !0xffff | self.id.wrapping_add(1) & 0xffff;
+        Position { sequence: self.sequence + 1, id: if is_upgrade { marked } else { id ^ u64::from(id == marked) } }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// True if the pages are all those of the database at `position`. There is no parent then.

@@ -28,7 +28,7 @@ pub use error::SyncError;
 pub use location::Location;
 pub use objects::Progress;
 pub use origin::{Origin, Transfer};
-pub use tracking::{Divergence, TRACKING_BRANCH, Tracking};
+pub use tracking::{Divergence, TRACKING_BRANCH, Tracking, is_upgrade};
 
 #[cfg(test)]
 mod tests;

@@ -211,16 +211,15 @@ impl<'a> Origin<'a> {
     }
 
     /// Creates the commit that follows `tracking`, with the pages of `main`. That snapshot must
-    /// include all changes of the tracking branch.
+    /// include all changes of the tracking branch. `is_upgrade` marks a commit that consists of an
+    /// upgrade of the schema.
     ///
     /// # Errors
     /// `PullFirst`, or an error of [`Origin::fetch`]. After `Remote`, the commit may exist; the
     /// next fetch recognizes it.
-    pub fn push(&self, tracking: &Tracking, main: &Snapshot) -> Result<()> {
-        let position = Position {
-            sequence: tracking.commits() + 1,
-            id: self.id_prefix() << 32 | u64::from(random(&self.store)? as u32),
-        };
+    pub fn push(&self, tracking: &Tracking, main: &Snapshot, is_upgrade: bool) -> Result<()> {
+        let position =
+            tracking.position.next(self.id_prefix() << 32 | u64::from(random(&self.store)? as u32), is_upgrade);
         self.store.refs().create_tag(&tag_name(position), main.branch(), Some(VersionRef::Version(main.version())))?;
         let (bucket, before) = (&self.objects.location.bucket, self.objects.bytes.get());
         let mut header = self.objects.header(main, position, tracking.position.id);

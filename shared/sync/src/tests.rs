@@ -53,7 +53,7 @@ impl World {
                     match tracking.divergence(&main)? {
                         sides if !sides.has_outgoing => {}
                         sides if sides.has_incoming => return Err(origin.pull_first()),
-                        _ => origin.push(&tracking, &main)?,
+                        _ => origin.push(&tracking, &main, false)?,
                     }
                 }
                 "fetch" => _ = origin()?.fetch()?,

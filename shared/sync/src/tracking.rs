@@ -39,8 +39,8 @@ impl Tracking {
             branch => branch?,
         };
         let (_, snapshot) = store.newest_snapshot(branch.id)?;
-        let label = if branch.commits == 0 { 0 } else { u128::from_le_bytes(label_of(&snapshot)?) };
-        Ok(Some(Tracking { snapshot, position: Position { sequence: label as u64, id: (label >> 64) as u64 } }))
+        let label = if branch.commits == 0 { Label::default() } else { label_of(&snapshot)? };
+        Ok(Some(Tracking { snapshot, position: position(label) }))
     }
 
     /// Returns the number of the origin's commits that the branch includes.
@@ -63,6 +63,21 @@ impl Tracking {
             has_outgoing: !has_same_pages(&base, main)?,
         })
     }
+}
+
+/// Returns true if two versions of the tracking branch differ by one commit, which was pushed as an
+/// upgrade.
+///
+/// # Errors
+/// `Local` if the store cannot be read.
+pub fn is_upgrade(parent: &Snapshot, commit: &Snapshot) -> Result<bool> {
+    let commit = position(label_of(commit)?);
+    Ok(position(label_of(parent)?).next(commit.id, true) == commit)
+}
+
+fn position(label: Label) -> Position {
+    let label = u128::from_le_bytes(label);
+    Position { sequence: label as u64, id: (label >> 64) as u64 }
 }
 
 pub(crate) fn label(position: Position) -> Label {

@@ -37,6 +37,15 @@ pub enum MergeError {
     /// Rows that have different ids on the two sides cannot be brought under one.
     #[error("nothing changed, because the renumbered rows of {table} cannot be matched: {reason}")]
     UnmatchedRows { table: String, reason: String },
+    /// A clone and its origin have different releases of the schema.
+    #[error("upgrade first: {difference}, so nothing was merged. {remedy}; then pull again")]
+    UpgradeFirst { difference: String, remedy: &'static str },
+    /// The base of a virtual table cannot be derived.
+    #[error(
+        "nothing changed, because the upgrade has filled the virtual table \"{table}\" differently on the two sides: drop it \
+         on both, merge, and fill it again"
+    )]
+    UpgradedVirtualTable { table: String },
     /// A rename that was passed to a merge matches no change.
     #[error(
         "neither branch has a change that could be the rename of \"{from}\" to \"{to}\". Give the old name as table or \

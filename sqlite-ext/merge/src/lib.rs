@@ -11,6 +11,7 @@
 #![warn(missing_docs)]
 
 mod apply;
+mod bookkeeping;
 mod conflict;
 mod counters;
 mod declare;
@@ -26,6 +27,7 @@ mod options;
 mod outcome;
 mod planner;
 mod pull;
+mod release;
 mod repair;
 mod review;
 mod rules;

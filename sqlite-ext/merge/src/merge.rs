@@ -19,17 +19,20 @@ use crate::apply::key_collisions::{Side, misplaced_rows};
 use crate::apply::plan::execute_plan;
 use crate::apply::savepoint::Savepoint;
 use crate::apply::{constraints, virtual_tables};
+use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::counters::Recounter;
 use crate::error::{MergeError, Result};
 use crate::fast_forward::fast_forward;
 use crate::identity::alignment::{OURS, THEIRS};
 use crate::identity::relocation::relocate;
+use crate::identity::relocation::relocated;
 use crate::identity::trace::Node;
 use crate::matching::{Identities, Matching};
 use crate::options::{Options, Renumbers};
 use crate::outcome::{Applied, Merged};
 use crate::planner::{Constraints, MergeOptions, MergePlan, merge_plan};
+use crate::release::Releases;
 use crate::review::keep_for_review;
 use crate::rules::Rules;
 use crate::virtual_base::{self, Base};
@@ -161,12 +164,22 @@ pub struct Sides<'m> {
     constraints: Option<Constraints>,
     /// Present once the three snapshots have been replaced by those in which equal keys mean one row.
     matching: Option<Matching>,
+    releases: Releases,
 }
 
 impl<'m> Sides<'m> {
     pub fn new(source: Source<'m>, ours: Snapshot, options: &'m Options) -> Result<Sides<'m>> {
         let (bases, theirs) = source.resolve(&ours)?;
-        Ok(Sides { source, bases, ours, theirs, options, constraints: None, matching: None })
+        Ok(Sides {
+            source,
+            bases,
+            ours,
+            theirs,
+            options,
+            constraints: None,
+            matching: None,
+            releases: Releases::default(),
+        })
     }
 
     /// Returns the inputs for a merge of two merge bases. `db` has the content of the first.
@@ -179,24 +192,40 @@ impl<'m> Sides<'m> {
     ) -> Result<Sides<'m>> {
         let (matching, [newest, ours, theirs]) = Matching::new(identities, base, nodes, OURS)?;
         let bases = MergeBases { newest, others: Vec::new(), pruned: Vec::new(), is_up_to_date: false };
-        let mut sides =
-            Sides { source: Source::Base, bases, ours, theirs, options, constraints: None, matching: Some(matching) };
+        let mut sides = Sides {
+            source: Source::Base,
+            bases,
+            ours,
+            theirs,
+            options,
+            constraints: None,
+            matching: Some(matching),
+            releases: Releases::default(),
+        };
         sides.read_constraints(db)?;
         sides.constraints.get_or_insert(constraints::read(db)?).renumbered.extend(identities.tables.iter().cloned());
         Ok(sides)
     }
 
-    /// Reduces the merge bases to one, and gives each row one id in it and on both sides.
+    /// Reduces the merge bases to one in the release of both sides, and gives each row one id.
     fn match_rows(&mut self, merge: MergeBasesWith<'_>) -> Result<()> {
         let (snapshots, is_pull) =
             ([&self.bases.newest, &self.ours, &self.theirs], matches!(self.source, Source::Origin));
         let identities = Rc::new(Identities::read(snapshots, self.constraints.as_ref(), is_pull)?);
         let base = virtual_base::build(&self.bases, &|base, nodes, policy| merge(&identities, base, nodes, policy))?;
         let base = base.inspect(|_| self.bases.others.clear()).unwrap_or_else(|| Base::stored(&self.bases.newest));
+        let (stored, policy) = ([&base.node.snapshot, &self.ours, &self.theirs], self.options.policy);
+        self.releases = match is_pull && !self.options.merges_schemas {
+            true => Releases::of_pull(stored, policy)?,
+            false => Releases::of_branches(stored, is_pull, policy)?,
+        };
         let keeper = if self.ours.branch() == BranchId::MAIN && !is_pull { OURS } else { THEIRS };
         let nodes = [&self.ours, &self.theirs].map(Node::stored);
         let (mut matching, aligned) = Matching::new(&identities, &base, nodes.each_ref(), keeper)?;
         [self.bases.newest, self.ours, self.theirs] = aligned;
+        if let Some(upgraded) = &self.releases.base {
+            self.bases.newest = relocated(upgraded, &matching.alignment.base)?;
+        }
         let has_origin = self.ours.store().refs().branch(maniac_sync::TRACKING_BRANCH).is_ok();
         if keeper == OURS && has_origin && self.constraints.is_some() {
             // Pushed ids never change, so their rows get the new ids, as in the opposite merge.
@@ -213,7 +242,7 @@ impl<'m> Sides<'m> {
     fn read_constraints(&mut self, db: &Connection) -> Result<()> {
         let (rules, is_pull) = (self.rules(self.options.policy)?, matches!(self.source, Source::Origin));
         let is_renumbered = |table: &&Arc<Table>| match self.options.renumbers {
-            _ if rules.is_local(&table.name) => false,
+            _ if rules.is_local(&table.name) || is_bookkeeping(table) => false,
             // Nothing refers to a row without a key, and two devices may well record equal events.
             Renumbers::Declared => rules.renumbers(&table.name) || is_pull && table.key.is_empty(),
             Renumbers::All => true,
@@ -230,7 +259,8 @@ impl<'m> Sides<'m> {
 
     /// Returns the result of a merge that has changed nothing yet.
     pub fn summary(&self) -> Merged {
-        Merged { ancestor: self.bases.newest.version(), source: self.theirs.version(), ..Merged::default() }
+        let ancestor = self.releases.upgraded_from.unwrap_or(self.bases.newest.version());
+        Merged { ancestor, source: self.theirs.version(), ..Merged::default() }
     }
 
     /// Returns the rules that the merge follows.
@@ -250,6 +280,7 @@ impl<'m> Sides<'m> {
             renumber: self.constraints.as_ref(),
             rules: &self.rules(policy)?,
             may_repeat: self.options.may_repeat,
+            is_upgraded: self.releases.base.is_some(),
             scope: self.options.scope.as_ref(),
         };
         let plan_from = |bases: &MergeBases| merge_plan(bases, &self.ours, &self.theirs, options);
@@ -262,6 +293,8 @@ impl<'m> Sides<'m> {
             let MergePlan { counters, statements, .. } = &mut plan;
             counters.retain(|(table, _)| statements.iter().any(|statement| statement.name == *table));
         }
+        plan.conflicts.extend(self.releases.conflicts.iter().cloned());
+        plan.source_changed |= self.releases.base.is_some();
         Ok(plan)
     }
 }

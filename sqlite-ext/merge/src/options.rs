@@ -29,6 +29,8 @@ pub struct Options {
     pub(crate) allows_several: bool,
     /// True if the source may have some of our own changes, as after a restore.
     pub(crate) may_repeat: bool,
+    /// True if a pull merges different schemas, as a merge of branches does.
+    pub(crate) merges_schemas: bool,
     /// Present for a repair.
     pub(crate) scope: Option<Scope>,
 }
@@ -40,7 +42,7 @@ impl Options {
     /// `BadArgument` for an unknown word, or for several policies.
     pub fn parse(text: Option<&str>) -> Result<Options> {
         let (mut policies, mut is_dry_run, mut renumbers) = (Vec::new(), false, Renumbers::Declared);
-        let mut allows_several = false;
+        let (mut allows_several, mut merges_schemas) = (false, false);
         for word in text.into_iter().flat_map(|text| text.split(',')) {
             match word.trim().to_ascii_lowercase().as_str() {
                 "abort" => policies.push(Policy::Abort),
@@ -48,6 +50,7 @@ impl Options {
                 "ours" => policies.push(Policy::Ours),
                 "renumber" => renumbers = Renumbers::All,
                 "dry run" => is_dry_run = true,
+                "merge schemas" => merges_schemas = true,
                 "several" => allows_several = true,
                 other => {
                     return Err(MergeError::BadArgument(format!(
@@ -69,6 +72,7 @@ impl Options {
             renames: Vec::new(),
             allows_several,
             may_repeat: false,
+            merges_schemas,
             scope: None,
         })
     }

@@ -14,6 +14,7 @@ use crate::local_rows::{LocalRows, divergence};
 use crate::merge::{Source, merge_rows};
 use crate::options::{Options, Renumbers};
 use crate::outcome::Merged;
+use crate::release::milestones;
 use crate::rules::{Rules, bad_rule};
 
 /// A sync pulls this often before it gives up, if other clones keep pushing first.
@@ -65,16 +66,16 @@ fn merge_fetched(
 }
 
 /// Fetches, and then pushes the head of `main` without the rows of its local tables. Returns false
-/// if there was nothing to push.
+/// if there was nothing to push. An upgrade of the schema becomes a commit of its own.
 ///
 /// # Errors
 /// `BadRule` if a rule does not fit the schema, or `Sync` as for [`Origin::push`].
 pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
-    let (tracking, mut head) = (origin.fetch().map_err(MergeError::Sync)?, main.head()?);
-    let divergence = divergence(&tracking, &head)?;
-    if !divergence.has_outgoing {
+    let (mut tracking, mut head) = (origin.fetch().map_err(MergeError::Sync)?, main.head()?);
+    let sides = divergence(&tracking, &head)?;
+    if !sides.has_outgoing {
         return Ok(false);
-    } else if divergence.has_incoming {
+    } else if sides.has_incoming {
         return Err(MergeError::Sync(origin.pull_first()));
     }
     while record_reused_ids(main, &tracking, &head)? {
@@ -84,7 +85,19 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
     if let Some(((table, column, _), reason)) = Rules::read(&head)?.misfits(&*schema_of(&head)?).next() {
         return Err(bad_rule(table, column, reason));
     }
-    origin.push(&tracking, &LocalRows::of(&head)?.remove(main)?).map(|()| true).map_err(MergeError::Sync)
+    let earlier = if tracking.commits() > 0 { milestones(&tracking.snapshot, &head)? } else { Vec::new() };
+    for (state, is_upgrade) in earlier {
+        if divergence(&tracking, &state)?.has_outgoing {
+            origin.push(&tracking, &LocalRows::of(&state)?.remove(main)?, is_upgrade).map_err(MergeError::Sync)?;
+            tracking = origin.fetch().map_err(MergeError::Sync)?;
+        }
+        match divergence(&tracking, &head)? {
+            sides if !sides.has_outgoing => return Ok(true),
+            sides if sides.has_incoming => return Err(MergeError::Sync(origin.pull_first())),
+            _ => {}
+        }
+    }
+    origin.push(&tracking, &LocalRows::of(&head)?.remove(main)?, false).map(|()| true).map_err(MergeError::Sync)
 }
 
 /// Pulls and pushes on a connection of its own, and repeats both if another clone pushes first.

@@ -31,6 +31,7 @@ mod plan;
 mod relocation;
 mod renames;
 mod renumbering;
+mod required_columns;
 mod reused_keys;
 mod rowids;
 mod rows;
@@ -65,7 +66,7 @@ use self::renumbering::Renumbering;
 pub use self::renumbering::{Constraints, Reference, new_id};
 pub use self::rowids::{PreferredRowid, Rowids, rowid_name};
 use self::ruled_tables::LocalTables;
-pub use self::scan::changes;
+pub use self::scan::{append_table, changes, count_rows};
 pub use self::schema::in_main;
 pub use self::scope::Scope;
 use self::tables::{Edited, edited};
@@ -95,6 +96,8 @@ pub struct MergeOptions<'o> {
     pub rules: &'o Rules,
     /// True if their changes may include ours, as after a restore, so that a sum could count twice.
     pub may_repeat: bool,
+    /// True if the base has been brought to the release of both sides.
+    pub is_upgraded: bool,
     /// Present for a repair.
     pub scope: Option<&'o Scope>,
 }
@@ -124,7 +127,7 @@ fn plan_from(
     base: &Snapshot,
     ours: &Snapshot,
     theirs: &Snapshot,
-    MergeOptions { policy, renames, theirs_first, has_their_order, renumber, rules, may_repeat, scope }: MergeOptions<
+    MergeOptions { policy, renames, theirs_first, has_their_order, renumber, rules, may_repeat, is_upgraded, scope }: MergeOptions<
         '_,
     >,
 ) -> Result<MergePlan, MergeError> {
@@ -183,6 +186,7 @@ fn plan_from(
         columns_there: WrittenColumns::read(&their_changes, &schemas.theirs)?,
         here: &edited(&our_changes, &schemas.ours) | &local.filled,
         there,
+        is_repair: scope.is_some(),
     };
     let mut decisions = tables::decide(
         &lineages,
@@ -209,7 +213,7 @@ fn plan_from(
             written: &edited.columns_there,
             restores: is_revert,
         };
-        if !lineage.is_shadow() && !lineage.is_virtual() {
+        if !is_upgraded && !lineage.is_shadow() && !lineage.is_virtual() {
             let reason = Ancestor { snapshot: base, schema: &schemas.base, table }.incomplete_migration(here, there)?;
             plan.schema_conflicts.extend(reason.map(|reason| tables::conflict(lineage, reason, policy)));
         }
@@ -218,6 +222,7 @@ fn plan_from(
     if !edited.there.is_empty() {
         plan.our_unique_indexes = schema::unique_only_in_ours(&schemas);
     }
+    has_schema_changes |= decisions.iter().any(|decision| decision.drop);
     if has_schema_changes || !plan.schema_conflicts.is_empty() || !plan.our_unique_indexes.is_empty() {
         schema::plan(&schemas, &lineages, &decisions, policy, &mut plan);
     }
@@ -324,6 +329,9 @@ fn plan_from(
     ruled_tables::check_rules(&mut plan, ours, policy)?;
     plan.resolves_constraints = scope.is_none() && equal_constraints::has_equal_constraints(&schemas, &plan);
     plan.with_moved_rows.extend((0..lineages.len()).filter(|&n| moves.has(n)).map(|n| lineages[n].name().to_owned()));
+    if !is_revert {
+        plan.refusals.extend(required_columns::incomplete_rows(&decisions, &plan)?);
+    }
     let rowids = |snapshot, side: fn(&Lineage) -> Option<&SideTable>| {
         let pairs = lineages.iter().zip(&decisions);
         let tables =

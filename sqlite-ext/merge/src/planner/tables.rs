@@ -15,6 +15,7 @@ use maniac_sqlite_format::{Encoding, Schema, Table, TableKind, same_statement};
 use super::columns::{self, MergedTable};
 use super::lineages::{Lineage, SideTable};
 use super::written_columns::WrittenColumns;
+use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Policy};
 use crate::spool::Spool;
 
@@ -105,6 +106,7 @@ pub struct Edited {
     pub there: HashSet<String>,
     pub columns_here: WrittenColumns,
     pub columns_there: WrittenColumns,
+    pub is_repair: bool,
 }
 
 /// Returns the tables with changed rows, including virtual tables whose shadow tables changed.
@@ -150,6 +152,13 @@ pub fn decide(
         let decided = match (here, there) {
             (_, false) => Ok(Decision::ours(lineage)),
             (false, true) => Ok(taken_over(lineage)),
+            // `release` reports a conflict if the two lists of migrations differ.
+            (true, true) if !edited.is_repair && lineage.tables().all(|table| is_bookkeeping(table)) => {
+                Ok(match policy {
+                    Policy::Ours => Decision::ours(lineage),
+                    Policy::Abort | Policy::Theirs => Decision::theirs(lineage, RowsFrom::Theirs),
+                })
+            }
             (true, true) => both(lineage, encoding, has_their_order)
                 .and_then(|decision| check_dropped_columns(lineage, edited).map(|()| decision)),
         };

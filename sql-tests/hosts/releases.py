@@ -1,0 +1,204 @@
+"""Clones and branches that upgrade separately. Plain SQLite gives the expected rows."""
+
+import itertools
+import os
+import sqlite3
+import tempfile
+
+from branching import assert_same, call, dump, open_store, rows
+from following import fails, run_case, value
+
+SETUP = """CREATE TABLE item(id TEXT PRIMARY KEY, name TEXT, price INT);
+INSERT INTO item VALUES ('a', 'apple', 1), ('b', 'bread', 2), ('c', 'cocoa', 3), ('d', 'dates', 4), ('e', 'endive', 5), ('f', 'fig', 6);
+PRAGMA user_version = 1;"""
+EDITS = [
+    "INSERT INTO item VALUES ('x', 'xigua', 7); UPDATE item SET price = 9 WHERE id = 'a'; DELETE FROM item WHERE id = 'b';",
+    """INSERT INTO item VALUES ('y', 'yam', 8); UPDATE item SET name = 'apricot' WHERE id = 'a';
+    UPDATE item SET price = 11 WHERE id = 'c'; DELETE FROM item WHERE id = 'd';""",
+]
+REBUILD = """CREATE TABLE new(id TEXT PRIMARY KEY, cents INT NOT NULL, name TEXT); INSERT INTO new SELECT id, price * 100, name FROM item;
+    DROP TABLE item; ALTER TABLE new RENAME TO item"""
+CONVERT = "UPDATE item SET price = price * 100"
+# Each upgrade has a table and a column to edit afterwards, and a query.
+UPGRADES = [
+    (CONVERT, "item SET price", "* FROM item"),
+    (REBUILD, "item SET cents", "* FROM item"),
+    ("ALTER TABLE item RENAME price TO cost; ALTER TABLE item RENAME TO goods", "goods SET cost", "* FROM goods"),
+    ("ALTER TABLE item ADD slug; UPDATE item SET slug = '/' || upper(name)", "item SET slug", "* FROM item"),
+    ("CREATE TABLE cents(id PRIMARY KEY, n); INSERT INTO cents SELECT id, price * 100 FROM item; ALTER TABLE item DROP price",
+     "cents SET n", "* FROM cents LEFT JOIN item USING (id)"),
+    ("ALTER TABLE item ADD uid; ALTER TABLE item ADD at; UPDATE item SET uid = hex(randomblob(8)), at = strftime('%Y-%m-%d %H:%M:%f')",
+     "item SET uid", "id, name, price, length(uid), length(at) FROM item"),
+    ("INSERT INTO item VALUES ('seed', 'salt', 0), (hex(randomblob(8)), 'sugar', 0)", "item SET price", "name, price FROM item"),
+    ("""CREATE TABLE role(id TEXT PRIMARY KEY, name, at); INSERT INTO role VALUES (hex(randomblob(8)), 'admin', strftime('%Y-%m-%d %H:%M:%f'))""",
+     "item SET price", "item.*, role.name FROM item, role"),
+    ("""CREATE VIRTUAL TABLE search USING fts5(name, content = item); INSERT INTO search(search) VALUES ('rebuild')""",
+     "item SET price", "name FROM search('xigua OR yam OR apricot OR bread OR dates')"),
+]  # fmt: skip
+HOME = os.getcwd()
+
+
+def clone(name):
+    call(sqlite3.connect(":memory:"), "clone", "origin", f"{name}.maniac")
+    return open_store(name)
+
+
+def devices(setup=SETUP):
+    os.chdir(tempfile.mkdtemp(dir=HOME))
+    first = open_store("a")
+    first.executescript(f"{setup}; SELECT maniac_push('origin')")
+    return first, clone("b")
+
+
+def release(number, sql):
+    return f"BEGIN; {sql}; PRAGMA user_version = {number}; COMMIT;"
+
+
+def sync(*clones):
+    for db in clones:
+        assert call(db, "pull")["conflicts"] == 0
+        call(db, "push")
+
+
+def assert_as_plain(db, script, query="* FROM item"):
+    plain = sqlite3.connect(":memory:")
+    plain.executescript(script)
+    found, expected = (sorted(map(repr, rows(one, f"SELECT {query}"))) for one in (db, plain))
+    assert found == expected, (script, found, expected)
+
+
+def assert_refused(db, message):
+    before = dump(db)
+    for policy in "abort", "ours", "theirs":
+        fails(lambda policy=policy: call(db, "pull", policy), message)
+    assert_same(db, before)
+
+
+def same_upgrade():
+    scripts = [(release(2, sql), *rest) for sql, *rest in UPGRADES]
+    scripts += [(f"{sql}; PRAGMA user_version = 2;", *rest) for sql, *rest in UPGRADES[:6]]
+    scripts += [(f"{sql};", *rest) for sql, *rest in UPGRADES[1:3]]
+    for (upgrade, column, query), edits in itertools.product(scripts, [EDITS, EDITS[::-1]]):
+        print(upgrade, edits)
+        (a, b), later = devices(), [f"UPDATE {column} = {new} WHERE id = '{key}';" for key, new in [("e", 5), ("f", 77)]]
+        a.executescript(edits[0] + upgrade + later[0] + "SELECT maniac_push()")
+        b.executescript(edits[1])
+        assert_refused(b, "upgrade first")
+        b.executescript(upgrade + later[1])
+        sync(b, a)
+        assert_as_plain(b, "".join([SETUP, *edits, upgrade, *later]), query)
+        assert_same(a, b)
+
+
+def orders_of_upgrades():
+    two, three, between = release(2, CONVERT), release(3, REBUILD), "UPDATE item SET price = 42 WHERE id = 'e';"
+    for is_lost in False, True:
+        a, b = devices()
+        a.executescript(EDITS[0] + two + between + three)
+        b.executescript(EDITS[1] + "SELECT maniac_push()")
+        assert_refused(a, "on the clone that pushed last, or on a new clone")
+        b = clone("spare") if is_lost else b
+        b.executescript(two + "SELECT maniac_push()")
+        assert_refused(a, "user_version is 3 here and 2 in the origin")
+        b.executescript(three)
+        sync(b, a, b)
+        assert_as_plain(b, "".join([SETUP, *EDITS, two, between, three]))
+    for order in itertools.permutations(range(3)):
+        clones, edits = [*devices(), clone("c")], [*EDITS, between]
+        for db, edit in zip(clones, edits, strict=True):
+            db.executescript(edit + two)
+        sync(*[clones[n] for n in order * 2])
+        for db in clones:
+            assert_as_plain(db, "".join([SETUP, *edits, two]))
+
+
+def unexplained_differences():
+    joined = release(2, "ALTER TABLE item ADD label; UPDATE item SET label = length(name) + price")
+    for policy, label in ("ours", 8), ("theirs", 14):
+        a, b = devices()
+        a.executescript(EDITS[0] + joined + "SELECT maniac_push()")
+        b.executescript(EDITS[1] + joined)
+        fails(lambda b=b: call(b, "pull"), "1 conflict")
+        call(b, "pull", policy)
+        assert rows(b, "SELECT * FROM item WHERE id = 'a'") == [("a", "apricot", 9, label)]
+        assert rows(b, "SELECT origin, local FROM maniac_resolved_conflicts") == [('{"label":14}', '{"label":8}')]
+    a, b = devices()
+    a.executescript(EDITS[0] + release(2, CONVERT) + "SELECT maniac_push()")
+    b.executescript(release(2, CONVERT + "; INSERT INTO item VALUES ('hidden', 'honey', 1)"))
+    fails(lambda: call(b, "pull"), "1 conflict")
+
+
+def pruned_history():
+    prune = "SELECT maniac_retain(0); SELECT maniac_gc(); SELECT maniac_gc();"
+    a, b = devices()
+    a.executescript(EDITS[0] + prune + release(2, CONVERT) + "SELECT maniac_push()")
+    b.executescript(EDITS[1] + prune + release(2, CONVERT))
+    sync(b)
+    assert_as_plain(b, "".join([SETUP, *EDITS, CONVERT]))
+    a, b = devices()
+    a.executescript("UPDATE item SET price = 9 WHERE id = 'a';" + release(2, CONVERT) + prune + "SELECT maniac_push()")
+    b.executescript("UPDATE item SET price = 8 WHERE id = 'a';" + release(2, CONVERT))
+    fails(lambda: call(b, "pull"), "1 conflict")
+
+
+def rules_across_an_upgrade():
+    a, b = devices("""CREATE TABLE note(id INTEGER PRIMARY KEY, text, views); INSERT INTO note VALUES (1, 'first', 10), (2, 'second', 0);
+        CREATE TABLE device(name); SELECT maniac_merge_rule('device', 'local');
+        SELECT maniac_merge_rule('note', 'renumber'), maniac_merge_rule('note.views', 'sum')""")
+    upgrade = "CREATE TABLE size(note INTEGER PRIMARY KEY REFERENCES note, n); INSERT INTO size SELECT id, length(text) FROM note"
+    view = "UPDATE note SET views = views + 1 WHERE id = 1;"
+    for db, text in (a, "on a"), (b, "on the other"):
+        db.execute("INSERT INTO device VALUES (?)", [text])
+        db.executescript(f"{view} INSERT INTO note VALUES (NULL, '{text}', 0); {release(2, upgrade)} {view}")
+    sync(a, b)
+    assert [rows(db, "SELECT * FROM device") for db in (b, clone("c"))] == [[("on the other",)], []]
+    assert rows(b, "SELECT id, views, n FROM note JOIN size ON note = id") == [(1, 14, 5), (2, 0, 6), (3, 0, 4), (4, 0, 12)]
+
+
+def bookkeeping():
+    for table, columns, row in [
+        ("django_migrations", "id INTEGER PRIMARY KEY AUTOINCREMENT, app, name, applied", "NULL, 'shop', {}, random()"),
+        ("alembic_version", "version_num PRIMARY KEY", "{}"),
+        ("schema_migrations", "version, dirty", "{}, 0"),
+        ("goose_db_version", "id INTEGER PRIMARY KEY, version_id, is_applied, tstamp", "NULL, {}, 1, random()"),
+        ("__drizzle_migrations", "id SERIAL PRIMARY KEY, hash, created_at", "NULL, 'hash', {}"),
+        ("_prisma_migrations", "id TEXT PRIMARY KEY, migration_name, finished_at, rolled_back_at", "random(), {}, random(), NULL"),
+    ]:
+        record = f"INSERT INTO {table} VALUES ({row});"
+        a, b = devices(f"{SETUP} CREATE TABLE {table}({columns}); {record.format(1)}")
+        upgrade = f"BEGIN; {CONVERT}; {record.format(2)} COMMIT;"
+        a.executescript(EDITS[0] + upgrade + "SELECT maniac_push()")
+        b.executescript(EDITS[1])
+        assert_refused(b, "2 is recorded only in the origin")
+        b.executescript(upgrade)
+        call(b, "pull", "renumber")
+        assert dump(b)[table] == dump(a)[table]
+        assert_as_plain(b, "".join([SETUP, *EDITS, CONVERT]))
+        call(b, "branch_create", "dev")
+        dev = open_store("b", "dev")
+        b.execute(record.format(3))
+        dev.execute(record.format(4))
+        fails(lambda b=b: call(b, "merge", "dev", "renumber"), "both branches have applied migrations")
+        call(b, "merge", "dev", "theirs, renumber")
+        assert dump(b)[table] == dump(dev)[table]
+
+
+def branches():
+    main = open_store()
+    main.executescript(SETUP + "SELECT maniac_branch_create('dev');" + EDITS[0])
+    dev = open_store(branch="dev")
+    dev.executescript(EDITS[1] + release(2, CONVERT))
+    fails(lambda: call(main, "merge", "dev"), "upgrade first")
+    fails(lambda: call(dev, "merge", "main"), "upgrade first")
+    main.executescript(release(2, CONVERT))
+    call(main, "merge", "dev")
+    assert_as_plain(main, "".join([SETUP, *EDITS, CONVERT]))
+
+    dev.executescript(f"SELECT maniac_merge('main'); {REBUILD}")
+    main.execute("INSERT INTO item VALUES ('new', 'nut', 1)")
+    fails(lambda: call(main, "merge", "dev", "theirs"), 'lack a value for the NOT NULL column "cents"')
+    fails(lambda: call(dev, "merge", "main", "ours"), 'lack a value for the NOT NULL column "cents"')
+    assert value(main, "SELECT name FROM item WHERE id = 'new'") == "nut"
+
+
+run_case(globals())

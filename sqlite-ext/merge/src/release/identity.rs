@@ -1,0 +1,152 @@
+//! What identifies a release: the schema, `user_version` and the applied migrations.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use maniac_base::Value;
+use maniac_diff::match_tables;
+use maniac_history::settings::Settings;
+use maniac_history::{columns, schema_of};
+use maniac_sqlite_format::{Schema, SchemaRow, TableKind, has_keyword, same_statement};
+use maniac_store::Snapshot;
+
+use crate::bookkeeping::{is_bookkeeping, migration_column};
+use crate::error::Result;
+use crate::planner::append_table;
+use crate::rules::Rules;
+use crate::spool::Spool;
+
+/// What the application records about its release.
+#[derive(Clone, Default, PartialEq)]
+pub struct Stamp {
+    user_version: i32,
+    pub migrations: BTreeSet<String>,
+    /// True if a tool has begun a migration, and has not recorded its success.
+    pub is_unfinished: bool,
+}
+
+impl Stamp {
+    pub fn read(snapshot: &Snapshot, schema: &Schema) -> Result<Stamp> {
+        let user_version = Settings::read(snapshot)?.header.get("user_version").copied().unwrap_or_default();
+        let mut stamp = Stamp { user_version, ..Stamp::default() };
+        for pair in match_tables(&Schema::default(), schema) {
+            let Some(column) = pair.new.as_deref().and_then(migration_column) else { continue };
+            let mut rows = Spool::new(snapshot.store());
+            append_table(snapshot, snapshot, &pair, &mut rows)?;
+            rows.for_each(&mut |header, change| {
+                let names = columns(schema, &header);
+                let position = |name: &str| names.iter().position(|known| known.eq_ignore_ascii_case(name));
+                stamp.add(column, &|name| change.keyed().values().nth(position(name)?)?);
+            })?;
+        }
+        Ok(stamp)
+    }
+
+    /// Adds a row of a tool's table.
+    fn add<'v>(&mut self, column: &str, get: &dyn Fn(&str) -> Option<Value<'v>>) {
+        let text = |value: Value<'_>| match value {
+            Value::Integer(number) => number.to_string(),
+            Value::Real(number) => number.to_string(),
+            value => value.as_str().unwrap_or_default().to_owned(),
+        };
+        let name = ["app", column].into_iter().filter_map(get).map(text).collect::<Vec<_>>().join(".");
+        let is = |column, number| get(column) == Some(Value::Integer(number));
+        if get("rolled_back_at").is_some_and(|time| !time.is_null()) {
+            return;
+        }
+        self.is_unfinished |= is("dirty", 1) || is("success", 0) || get("finished_at") == Some(Value::Null);
+        match is("is_applied", 0) {
+            true => self.migrations.remove(&name),
+            false => self.migrations.insert(name),
+        };
+    }
+
+    /// Describes a difference from the stamp of the other side, which is `there`.
+    pub fn difference(&self, other: &Stamp, there: &str) -> Option<String> {
+        if self.user_version != other.user_version {
+            return Some(format!("user_version is {} here and {} {there}", self.user_version, other.user_version));
+        }
+        let only = |(one, other, place): (&Stamp, &Stamp, &str)| {
+            let unfinished = one.is_unfinished && !other.is_unfinished;
+            let name = one.migrations.difference(&other.migrations).last();
+            (unfinished.then(|| format!("a migration is unfinished {place}")))
+                .or(name.map(|name| format!("migration {name} is recorded only {place}")))
+        };
+        let sides = [(self, other, "here"), (other, self, there)];
+        sides.into_iter().filter_map(only).reduce(|one, other| format!("{one}, and {other}"))
+    }
+
+    /// Returns true if this stamp is known to precede the other one.
+    pub fn is_older_than(&self, other: &Stamp) -> bool {
+        self != other && self.user_version <= other.user_version && self.migrations.is_subset(&other.migrations)
+    }
+}
+
+pub struct Release {
+    pub stamp: Stamp,
+    pub schema: Arc<Schema>,
+    rules: Rules,
+}
+
+impl Release {
+    pub fn read(snapshot: &Snapshot) -> Result<Release> {
+        let schema = schema_of(snapshot)?;
+        Ok(Release { stamp: Stamp::read(snapshot, &schema)?, schema, rules: Rules::read(snapshot)? })
+    }
+
+    /// Returns true if the table has rows of the application that are synced.
+    pub fn is_data(&self, table: &str) -> bool {
+        !table.starts_with("maniac_")
+            && !self.rules.is_local(table)
+            && self.schema.table(table).is_none_or(|table| !is_bookkeeping(table) && table.kind != TableKind::Internal)
+    }
+
+    /// Returns the definitions that count in a comparison with `other`, by type and name.
+    fn objects(&self, other: &Release) -> BTreeMap<(&str, &str), &str> {
+        let is_shadow =
+            |name| self.schema.table(name).is_some_and(|table| matches!(table.kind, TableKind::Shadow { .. }));
+        let rows = self.schema.rows.iter().filter(|row| !is_optional(row) && !is_shadow(&row.table_name));
+        let rows = rows.filter(|row| self.is_data(&row.table_name) && other.is_data(&row.table_name));
+        rows.filter_map(|row| Some(((&row.kind[..], &row.name[..]), row.sql.as_deref()?))).collect()
+    }
+
+    /// Describes a difference from the release of the other side, which is `there`.
+    pub fn difference(&self, other: &Release, there: &str) -> Option<String> {
+        let (ours, theirs) = (self.objects(other), other.objects(self));
+        let describe = |id @ (kind, name): &(&str, &str)| match (ours.get(id), theirs.get(id)) {
+            (Some(a), Some(b))
+                if a == b || same_statement(a, b) || *kind == "table" && self.is_reordered(other, name) =>
+            {
+                None
+            }
+            (Some(_), Some(_)) => Some(format!("{kind} \"{name}\" has another definition {there}")),
+            (Some(_), None) => Some(format!("{kind} \"{name}\" exists only here")),
+            (None, _) => Some(format!("{kind} \"{name}\" exists only {there}")),
+        };
+        self.stamp.difference(&other.stamp, there).or_else(|| ours.keys().chain(theirs.keys()).find_map(describe))
+    }
+
+    /// Returns true if two definitions of a table differ only in their quotes and in the order of
+    /// their constraints, which some tools do not fix.
+    fn is_reordered(&self, other: &Release, name: &str) -> bool {
+        let parts = |release: &Release| {
+            let table = release.schema.table(name)?;
+            let sql = table.sql.replace(|c: char| c.is_whitespace() || "\"`()".contains(c), "");
+            let mut parts: Vec<_> = sql.split(',').map(str::to_owned).collect();
+            parts.sort();
+            Some((parts, table.key_columns(), Vec::from_iter(table.columns.iter().map(|column| column.name.clone()))))
+        };
+        parts(self) == parts(other)
+    }
+}
+
+impl PartialEq for Release {
+    fn eq(&self, other: &Release) -> bool {
+        self.difference(other, "").is_none()
+    }
+}
+
+/// Returns true for a view or a plain index, which neither holds nor restricts rows.
+pub fn is_optional(row: &SchemaRow) -> bool {
+    row.kind == "view" || row.kind == "index" && row.sql.as_ref().is_some_and(|sql| !has_keyword(sql, "unique"))
+}

@@ -1,0 +1,141 @@
+//! Brings both sides of a merge and their base to one release of the application.
+//!
+//! ```text
+//!          edits      upgrade      edits
+//!        ┌───────○ ═══════════ ●─────────── ours
+//!   base ○┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄ ◌ the upgraded base
+//!        └───────○ ═══════════ ●─────────── theirs
+//! ```
+//!
+//! The log has no statements, so the upgrade cannot be run on the base. Its result is derived from
+//! the two upgraded states (●) and the edits before them. See docs/design/126-releases.md.
+
+mod attribution;
+mod base;
+mod edits;
+mod generated;
+mod identity;
+mod row;
+mod side;
+mod table;
+mod timeline;
+mod values;
+
+use maniac_base::Version;
+use maniac_history::schema_of;
+use maniac_store::Snapshot;
+
+use self::identity::Release;
+use self::side::Side;
+use self::timeline::{Phase, Timeline};
+use crate::conflict::{Conflict, Policy};
+use crate::error::{MergeError, Result};
+use crate::planner::{changes, count_rows};
+use crate::rules::Rules;
+
+/// What the releases of two sides mean for their merge.
+#[derive(Default)]
+pub struct Releases {
+    /// The base to merge from, if both sides have made the same upgrade.
+    pub base: Option<Snapshot>,
+    /// The version of the base from which that one was derived.
+    pub upgraded_from: Option<Version>,
+    /// The conflicts that the merge has in addition. Either policy resolves them.
+    pub conflicts: Vec<Conflict>,
+}
+
+impl Releases {
+    /// Aligns a clone with its origin, or fails with `UpgradeFirst`.
+    pub fn of_pull(snapshots @ [base, ours, theirs]: [&Snapshot; 3], policy: Policy) -> Result<Releases> {
+        let (old, here, there) = (Release::read(base)?, Release::read(ours)?, Release::read(theirs)?);
+        let Some(difference) = here.difference(&there, "in the origin") else {
+            return if here == old { Ok(Releases::default()) } else { Releases::upgraded(snapshots, true, policy) };
+        };
+        let remedy = if here == old || here.stamp.is_older_than(&there.stamp) {
+            if here == old && !has_changes(base, ours, &here)? {
+                return Ok(Releases::default());
+            }
+            "Run the application's migrations on this clone"
+        } else if there == old || there.stamp.is_older_than(&here.stamp) {
+            "Run the application's migrations on the clone that pushed last, or on a new clone, and push from there"
+        } else {
+            "Bring this clone and the one that pushed last to the same release, and push from there"
+        };
+        Err(MergeError::UpgradeFirst { difference, remedy })
+    }
+
+    /// Aligns two branches. Their schemas may differ, but a migration must not miss rows unnoticed.
+    pub fn of_branches(
+        snapshots @ [base, ours, theirs]: [&Snapshot; 3],
+        is_pull: bool,
+        policy: Policy,
+    ) -> Result<Releases> {
+        let (old, here, there) = (Release::read(base)?, Release::read(ours)?, Release::read(theirs)?);
+        if here.stamp != old.stamp && here == there {
+            return Releases::upgraded(snapshots, is_pull, policy);
+        }
+        let Some(difference) = here.stamp.difference(&there.stamp, "on the other branch") else {
+            return Ok(Releases::default());
+        };
+        let mut reasons = Vec::new();
+        if here.stamp.migrations != there.stamp.migrations
+            && [&here, &there].iter().all(|side| side.stamp.migrations != old.stamp.migrations)
+        {
+            reasons.push("both branches have applied migrations, and a policy keeps only one branch's list of them");
+        }
+        for (migrated, release, other, other_release) in [(ours, &here, theirs, &there), (theirs, &there, ours, &here)]
+        {
+            if release.stamp != old.stamp
+                && has_changes(base, other, other_release)?
+                && has_migrated_rows(base, migrated, release)?
+            {
+                reasons.push("a migration has not seen the rows written on the other branch, and a policy leaves them as they are");
+                break;
+            }
+        }
+        let reason =
+            format!("{difference}; {} (upgrade first: run the same migrations on both branches)", reasons.join("; "));
+        let conflict = (!reasons.is_empty()).then(|| Conflict::of_object("database", "main", &reason, policy));
+        Ok(Releases { conflicts: Vec::from_iter(conflict), ..Releases::default() })
+    }
+
+    fn upgraded([base, ours, theirs]: [&Snapshot; 3], is_pull: bool, policy: Policy) -> Result<Releases> {
+        let side = |head, is_origin| Side::read(&Timeline::read(base, head, is_origin)?, head);
+        let (sides, rules) = ([side(ours, false)?, side(theirs, is_pull)?], Rules::merged(base, ours, theirs, policy)?);
+        let (draft, conflicts) = base::upgraded_base(base, sides, rules, policy)?;
+        Ok(Releases { base: Some(draft), upgraded_from: Some(base.version()), conflicts })
+    }
+}
+
+fn has_changes(from: &Snapshot, to: &Snapshot, release: &Release) -> Result<bool> {
+    Ok(changes(from, to)?.0.tables().iter().any(|table| release.is_data(table)))
+}
+
+fn has_migrated_rows(base: &Snapshot, head: &Snapshot, release: &Release) -> Result<bool> {
+    let mut upgrades = Timeline::read(base, head, false)?.0.into_iter().filter(|period| period.phase != Phase::Edits);
+    upgrades.try_fold(false, |found, period| Ok(found || has_changes(&period.from, &period.to, release)?))
+}
+
+/// Returns the unpushed states of `main` before and after each upgrade, the latter with true. The
+/// origin gets them as separate commits, so that other clones can tell edits from upgrades.
+pub fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Snapshot, bool)>> {
+    let base = main.merge_bases(tracking)?.newest;
+    if Release::read(&base)? == Release::read(main)? {
+        return Ok(Vec::new());
+    }
+    let (Timeline(periods), rules) = (Timeline::read(&base, main, false)?, Rules::read(main)?);
+    for state in periods.iter().map(|period| &period.to) {
+        // An earlier state must not publish the rows of a table that is local now.
+        let (schema, earlier) = (schema_of(state)?, Rules::read(state)?);
+        for table in schema.tables.iter().filter(|table| rules.is_local(&table.name) && !earlier.is_local(&table.name))
+        {
+            if !table.is_tracked() || count_rows(state, table, 1)? > 0 {
+                return Ok(Vec::new());
+            }
+        }
+        if earlier.misfits(&schema).any(|((table, ..), _)| earlier.is_local(table)) {
+            return Ok(Vec::new());
+        }
+    }
+    Ok(periods.into_iter().map(|period| (period.to, period.phase == Phase::Upgrade)).collect())
+}

@@ -1,0 +1,156 @@
+//! Rows with named columns, which can be compared between the releases of a table.
+
+use std::rc::Rc;
+
+use maniac_base::{JsonObject, Value};
+use maniac_changeset::{Change, ROWID_COLUMN, TableHeader, Target, push_value};
+use maniac_history::columns;
+use maniac_sqlite_format::{KeyForm, Schema, quote_identifier};
+use maniac_sqlite_host::{ForeignKey, base_value, is_constraint, is_refusal, sql_value};
+use rusqlite::{Connection, OptionalExtension, params_from_iter};
+
+use crate::error::Result;
+use crate::spool::Spool;
+
+pub type Cell = Value<'static>;
+
+/// A table in one release.
+pub struct Layout {
+    pub table: String,
+    /// The stored columns, after the rowid if that identifies the rows.
+    pub columns: Vec<String>,
+    /// The positions of the key's columns.
+    pub key: Vec<usize>,
+    /// For each column, the table that it is declared to refer to.
+    pub parents: Vec<Option<String>>,
+    /// True for the rows that have NULL in their declared key.
+    pub null_key: bool,
+    /// The end of a statement about the row with a given key.
+    selection: String,
+}
+
+impl Layout {
+    /// Returns `None` if the schema lacks the table.
+    pub fn new(schema: &Schema, target: Target<'_>, keys: &[ForeignKey]) -> Option<Rc<Layout>> {
+        let table = schema.table(target.table).filter(|table| table.is_tracked())?;
+        let by_rowid = target.null_key || table.key_form() == KeyForm::Rowid;
+        let declared = columns(schema, &TableHeader { name: target.table, key: &[] });
+        let columns: Vec<_> = target.null_key.then(|| ROWID_COLUMN.to_owned()).into_iter().chain(declared).collect();
+        let in_key = table.changeset_columns().enumerate().filter(|(_, (n, _))| table.key_position(*n) != 0);
+        let (declared_key, nulls): (Vec<_>, Vec<_>) =
+            in_key.map(|(n, (_, column))| (n, format!("{} ISNULL", quote_identifier(&column.name)))).unzip();
+        let key = if by_rowid { vec![0] } else { declared_key };
+        let mut terms: Vec<_> = key.iter().map(|n| format!("{} = ?", quote_identifier(&columns[*n]))).collect();
+        terms.extend((target.null_key && !nulls.is_empty()).then(|| format!("({})", nulls.join(" OR "))));
+        let parent = |column: &String| {
+            let mut own = keys.iter().filter(|key| key.child == table.name);
+            Some(own.find(|key| key.columns.iter().any(|(from, _)| from.eq_ignore_ascii_case(column)))?.parent.clone())
+        };
+        Some(Rc::new(Layout {
+            table: table.name.clone(),
+            parents: columns.iter().map(parent).collect(),
+            columns,
+            key,
+            null_key: target.null_key,
+            selection: format!("FROM main.{} WHERE {}", quote_identifier(&table.name), terms.join(" AND ")),
+        }))
+    }
+
+    pub fn target(&self) -> Target<'_> {
+        Target { table: &self.table, null_key: self.null_key }
+    }
+
+    pub fn is_keyless(&self) -> bool {
+        self.columns[0] == ROWID_COLUMN
+    }
+
+    pub fn has_key_of(&self, other: &Layout) -> bool {
+        self.key.iter().map(|n| &self.columns[*n]).eq(other.key.iter().map(|n| &other.columns[*n]))
+    }
+
+    /// Returns true if a column is declared or named as a reference.
+    pub fn is_reference(&self, column: usize) -> bool {
+        let name = &self.columns[column];
+        self.parents[column].is_some() || name.len() > 2 && ["_id", "Id", "ID"].iter().any(|end| name.ends_with(end))
+    }
+
+    fn column_list(&self) -> String {
+        self.columns.iter().map(|name| quote_identifier(name)).collect::<Vec<_>>().join(", ")
+    }
+
+    pub fn read(self: &Rc<Self>, db: &Connection, key: &[Cell]) -> Result<Option<Row>> {
+        let mut select = db.prepare(&format!("SELECT {} {}", self.column_list(), self.selection))?;
+        let values = select.query_row(params_from_iter(key.iter().map(sql_value)), |row| {
+            (0..self.columns.len()).map(|n| Ok(base_value(row.get_ref(n)?).into_owned())).collect()
+        });
+        Ok(values.optional()?.map(|values| Row { layout: self.clone(), values }))
+    }
+
+    pub fn delete(&self, db: &Connection, key: &[Cell]) -> Result<()> {
+        db.prepare(&format!("DELETE {}", self.selection))?.execute(params_from_iter(key.iter().map(sql_value)))?;
+        Ok(())
+    }
+
+    /// Calls `visit` with the key of each row of this table in `changes`.
+    pub fn each_key(&self, changes: &Spool, visit: &mut dyn FnMut(&[Cell]) -> Result<()>) -> Result<()> {
+        let mut outcome = Ok(());
+        changes.for_each(&mut |header, change| {
+            if outcome.is_ok() && Target::of(&header) == self.target() {
+                outcome = visit(&key_of(&header, &change));
+            }
+        })?;
+        outcome
+    }
+}
+
+fn key_of(header: &TableHeader<'_>, change: &Change<'_>) -> Vec<Cell> {
+    let values = change.keyed().values().enumerate().filter(|(n, _)| header.is_key(*n));
+    values.map(|(_, value)| value.unwrap_or_default().into_owned()).collect()
+}
+
+#[derive(Clone)]
+pub struct Row {
+    pub layout: Rc<Layout>,
+    pub values: Vec<Cell>,
+}
+
+impl PartialEq for Row {
+    fn eq(&self, other: &Row) -> bool {
+        self.values == other.values
+    }
+}
+
+impl Row {
+    pub fn get(&self, column: &str) -> Option<&Cell> {
+        Some(&self.values[self.layout.columns.iter().position(|name| name.eq_ignore_ascii_case(column))?])
+    }
+
+    pub fn key(&self) -> Vec<Cell> {
+        self.layout.key.iter().map(|n| self.values[*n].clone()).collect()
+    }
+
+    pub fn json(&self, columns: impl IntoIterator<Item = usize>) -> String {
+        let mut object = JsonObject::default();
+        for n in columns {
+            object.add(&self.layout.columns[n], &self.values[n]);
+        }
+        object.finish()
+    }
+
+    /// Inserts the row. Returns false if a constraint or an indexed expression refuses it.
+    pub fn insert(&self, db: &Connection) -> Result<bool> {
+        let (table, marks) = (quote_identifier(&self.layout.table), vec!["?"; self.values.len()].join(", "));
+        let sql = format!("INSERT OR IGNORE INTO main.{table}({}) VALUES ({marks})", self.layout.column_list());
+        match db.prepare(&sql)?.execute(params_from_iter(self.values.iter().map(sql_value))) {
+            Err(error) if is_refusal(&error) || is_constraint(&error) => Ok(false),
+            rows => Ok(rows? == 1),
+        }
+    }
+}
+
+/// Returns bytes that are equal for equal values.
+pub fn encoded<'v>(values: impl IntoIterator<Item = &'v Cell>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    values.into_iter().for_each(|value| push_value(&mut bytes, value));
+    bytes
+}

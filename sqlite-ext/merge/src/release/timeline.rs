@@ -1,0 +1,173 @@
+//! Divides a side's history since the merge base into upgrades and the edits between them.
+
+use std::ops::RangeInclusive;
+
+use maniac_base::Version;
+use maniac_changeset::Target;
+use maniac_history::schema_of;
+use maniac_sqlite_format::TableKind;
+use maniac_store::{Snapshot, StoreError, VersionRef};
+
+use super::identity::Release;
+use crate::error::{MergeError, Result};
+use crate::planner::{changes, count_rows};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    Edits,
+    Upgrade,
+    /// Edits, among which may be steps of an upgrade.
+    Mixed,
+}
+
+pub struct Period {
+    pub phase: Phase,
+    pub from: Snapshot,
+    pub to: Snapshot,
+    /// The times of its first and last commits in seconds since 1970, if they are known.
+    pub seconds: Option<RangeInclusive<i64>>,
+}
+
+/// The periods up to the end of the last upgrade.
+#[derive(Default)]
+pub struct Timeline(pub Vec<Period>);
+
+impl Timeline {
+    /// Reads the history of `head`. On the tracking branch, each commit says if it is an upgrade.
+    pub fn read(base: &Snapshot, head: &Snapshot, is_origin: bool) -> Result<Timeline> {
+        let mut reader = Reader { timeline: Timeline::default(), release: Release::read(base)?, open: None };
+        let (merge, mut from) = (head.merge_of(base), base.clone());
+        let since = merge.map_or(base.version(), |version| Version(version.0 - 1));
+        let kept = since.max(head.store().log().start().map_err(StoreError::from)?);
+        for entry in head.store().entries(head.branch(), kept)?.local().up_to(head.version()).transactions() {
+            let entry = entry?;
+            let (before, to) = match at(head, entry.base).and_then(|before| Ok((before, at(head, entry.version)?))) {
+                Err(StoreError::HistoryPruned { .. }) => continue,
+                snapshots => snapshots?,
+            };
+            if before.version() > from.version().max(since) {
+                let from = std::mem::replace(&mut from, before.clone());
+                reader.add(Period { phase: Phase::Mixed, from, to: before.clone(), seconds: None }, true)?;
+            }
+            let is_whole = match is_origin {
+                true => maniac_sync::is_upgrade(&before, &to).map_err(MergeError::Sync)?,
+                false => Some(entry.version) != merge && !entry.is_resync,
+            };
+            let (phase, second) = (if is_whole { Phase::Upgrade } else { Phase::Mixed }, entry.time_ms / 1000);
+            let from = std::mem::replace(&mut from, to.clone());
+            reader.add(Period { phase, from, to, seconds: Some(second..=second) }, is_origin)?;
+        }
+        reader.add(Period { phase: Phase::Mixed, from, to: head.clone(), seconds: None }, true)?;
+        reader.timeline.0.pop_if(|last| last.phase == Phase::Edits);
+        Ok(reader.timeline)
+    }
+
+    fn push(&mut self, mut period: Period) {
+        if let Some(last) = self.0.pop_if(|last| last.phase == period.phase) {
+            period.start_with(last);
+        }
+        self.0.push(period);
+    }
+}
+
+impl Period {
+    fn start_with(&mut self, earlier: Period) {
+        self.from = earlier.from;
+        self.seconds = earlier.seconds.zip(self.seconds.take()).map(|(first, last)| *first.start()..=*last.end());
+    }
+}
+
+fn at(lineage: &Snapshot, version: Version) -> std::result::Result<Snapshot, StoreError> {
+    let (store, branch) = (lineage.store(), lineage.branch());
+    store.snapshot(branch, store.refs().resolve(branch, VersionRef::Version(version))?)
+}
+
+struct Reader {
+    timeline: Timeline,
+    release: Release,
+    /// The period that has begun an upgrade which is not recorded yet.
+    open: Option<usize>,
+}
+
+impl Reader {
+    /// Adds a commit, whose phase applies if it changes the release. Unless it `stands_alone`, it
+    /// may show that earlier transactions were steps of the same upgrade.
+    fn add(&mut self, mut commit: Period, stands_alone: bool) -> Result<()> {
+        let before = std::mem::replace(&mut self.release, Release::read(&commit.to)?);
+        if before == self.release {
+            commit.phase = Phase::Edits;
+        } else if commit.phase == Phase::Upgrade && !stands_alone {
+            let is_recorded = before.stamp != self.release.stamp && !self.release.stamp.is_unfinished;
+            match self.open {
+                Some(first) if is_recorded => {
+                    self.timeline.0.drain(first..).rev().for_each(|step| commit.start_with(step))
+                }
+                Some(_) => self.include_copy(&before, &mut commit)?,
+                None if is_recorded => self.include_conversions(&mut commit)?,
+                None => {}
+            }
+            self.timeline.push(commit);
+            self.open = self.open.or(Some(self.timeline.0.len() - 1)).filter(|_| !is_recorded);
+            return Ok(());
+        } else {
+            self.open = None;
+        }
+        self.timeline.push(commit);
+        Ok(())
+    }
+
+    /// Includes the transaction that has filled a new table, if `commit` drops an old one.
+    fn include_copy(&mut self, before: &Release, commit: &mut Period) -> Result<()> {
+        let [.., creation, copy] = &self.timeline.0[..] else { return Ok(()) };
+        let drops = before.schema.tables.iter().any(|table| self.release.schema.table(&table.name).is_none());
+        if drops
+            && copy.phase == Phase::Edits
+            && previous(&copy.to).is_some_and(|before| before.version() == copy.from.version())
+        {
+            let (old, (rows, _)) = (schema_of(&creation.from)?, changes(&copy.from, &copy.to)?);
+            if rows.tables().iter().all(|table| old.table(table).is_none()) {
+                self.timeline.0.pop().into_iter().for_each(|copy| commit.start_with(copy));
+            }
+        }
+        Ok(())
+    }
+
+    /// If `commit` only records a migration, that has run before it. Includes the transactions that
+    /// have updated most rows of a table, and marks the earlier ones as mixed.
+    fn include_conversions(&mut self, commit: &mut Period) -> Result<()> {
+        let (rows, changes_schema) = changes(&commit.from, &commit.to)?;
+        let is_bare = !changes_schema && !rows.tables().iter().any(|table| self.release.is_data(table));
+        let Some(mut edits) = self.timeline.0.pop_if(|last| is_bare && last.phase == Phase::Edits) else {
+            return Ok(());
+        };
+        let first = edits.to.merge_of(&edits.from).unwrap_or(edits.from.version());
+        while edits.to.version() > first
+            && let Some(before) = previous(&edits.to)
+            && converts_table(&before, &edits.to)?
+        {
+            edits.to = before;
+        }
+        commit.from = edits.to.clone();
+        if edits.to.version() != edits.from.version() {
+            self.timeline.0.push(Period { phase: Phase::Mixed, ..edits });
+        }
+        Ok(())
+    }
+}
+
+fn converts_table(before: &Snapshot, commit: &Snapshot) -> Result<bool> {
+    let (rows, _) = changes(before, commit)?;
+    for table in schema_of(commit)?.tables.iter().filter(|table| table.kind == TableKind::Ordinary) {
+        let sections = rows.sections().iter().filter(|section| Target::of(&section.header()).table == table.name);
+        let updates: u64 = sections.map(|section| section.updates as u64).sum();
+        if updates > 1 && count_rows(commit, table, 2 * updates)? < 2 * updates {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the state before a commit, if it is still stored.
+fn previous(commit: &Snapshot) -> Option<Snapshot> {
+    at(commit, Version(commit.version().0 - 1)).ok()
+}
