@@ -43,7 +43,7 @@ def merges(winner, loser):
 
 def listed(db):
     """Returns the texts that the conflicts have as values."""
-    records = [json.loads(text) for row in rows(db, "SELECT new, current FROM maniac_conflicts") for text in row if text]
+    records = [json.loads(text) for row in rows(db, "SELECT new, current FROM maniac_conflicts WHERE op NOT NULL") for text in row if text]
     return {field for record in records for field in record.values()}
 
 
@@ -86,6 +86,7 @@ CHOICES = [
     (family("REFERENCES p(code) ON UPDATE CASCADE"), "INSERT INTO p VALUES (2, 'uno')", f"{BY_CODE}; {RENAME}", "0,zero 1,one 2,uno|c,one|"),
     ("CREATE TABLE p(id PRIMARY KEY, a, b, c, CHECK (a < b)); INSERT INTO p VALUES (1, 1, 9, 0)",
      "UPDATE p SET a = 5", "UPDATE p SET b = 3, c = 1", "1,5,9,1"),
+    (family("REFERENCES p ON DELETE CASCADE"), f"{DELETE}; CREATE VIEW v AS SELECT 1", f"{ADOPT}; CREATE VIEW v AS SELECT 2", "0,zero||"),
     ("CREATE TABLE p(id PRIMARY KEY, a, b AS (lower(a)) UNIQUE); CREATE TABLE c(p REFERENCES p)",
      "INSERT INTO p VALUES (1, 'A')", "INSERT INTO p VALUES (2, 'a'); INSERT INTO c VALUES (2)", "1,A,a|1"),
 ]
@@ -102,6 +103,49 @@ def examples():
             tables = [rows(db, f"SELECT * FROM {name}") for (name,) in rows(db, "SELECT name FROM sqlite_schema WHERE type = 'table'")]
             found = "|".join(" ".join(sorted(",".join(map(str, row)) for row in table)) for table in tables)
             assert found == expected and listed(db), (setup, first, second, found)
+
+
+def searches_and_counters():
+    """Deleted, restored and united rows reach what triggers maintain."""
+    add = "INSERT INTO {0}(rowid, id) VALUES (new.rowid, new.id);"
+    root = open_store()
+    for grandchild, change, expected in [
+        ("ON DELETE CASCADE", DELETE, []),
+        ("", DELETE, ["c", "d"]),
+        ("", "INSERT INTO p(id, code) VALUES (3, 'two'); INSERT INTO c VALUES ('f', 3)", ["c", "d", "f", "old"]),
+    ]:
+        one, other = fork(root, family("REFERENCES p ON DELETE CASCADE", grandchild) + f""";
+            ALTER TABLE p ADD n DEFAULT 0;
+            CREATE VIRTUAL TABLE own USING fts5(id); CREATE VIRTUAL TABLE external USING fts5(id, content = c);
+            CREATE TRIGGER added AFTER INSERT ON c BEGIN
+                UPDATE p SET n = n + 1 WHERE id = new.p; {add.format('own')} {add.format('external')} END;
+            CREATE TRIGGER removed AFTER DELETE ON c BEGIN
+                UPDATE p SET n = n - 1 WHERE id = old.p; DELETE FROM own WHERE rowid = old.rowid;
+                INSERT INTO external(external, rowid, id) VALUES ('delete', old.rowid, old.id); END;
+            INSERT INTO c VALUES ('old', 1); SELECT maniac_merge_rule('p.n', 'sum')""")
+        one[1].executescript(change)
+        other[1].executescript(ADOPT + "; INSERT INTO p(id, code) VALUES (2, 'two'); INSERT INTO c VALUES ('e', 2)")
+        for db in merges(one, other):
+            assert rows(db, "SELECT * FROM p WHERE n != (SELECT count(*) FROM c WHERE c.p = p.id)") == []
+            assert [name for (name,) in rows(db, "SELECT id FROM c WHERE id != 'e' ORDER BY id")] == expected
+            for index, word in itertools.product(["own", "external"], [*"cdef", "old"]):
+                assert rows(db, f"SELECT rowid FROM {index}(?)", word) == rows(db, "SELECT rowid FROM c WHERE id = ?", word)
+
+
+def pulls():
+    """A local table follows a united row, and a deleted row's values reach the review."""
+    first = open_store("first")
+    first.executescript(family("REFERENCES p ON DELETE CASCADE") + """; CREATE TABLE pins(p REFERENCES p);
+        SELECT maniac_merge_rule('pins', 'local'); SELECT maniac_push('origin'); SELECT maniac_clone('origin', 's.maniac')""")
+    first.executescript(f"{DELETE}; INSERT INTO p VALUES (2, 'two'); SELECT maniac_push()")
+    db = open_store()
+    db.executescript("INSERT INTO c VALUES ('c', 1); INSERT INTO p VALUES (3, 'two'); INSERT INTO pins VALUES (3)")
+    call(db, "pull", "theirs")
+    assert rows(db, "SELECT * FROM pins") == [(2,)]
+    assert rows(db, "SELECT local, resolution FROM maniac_resolved_conflicts ORDER BY kind") == [
+        ('{"id":3,"code":"two"}', "replaced"),
+        ('{"id":"c","p":1}', "replaced"),
+    ]
 
 
 def invalid_data():

@@ -24,5 +24,8 @@ fn transactions_are_reverted_and_branches_reset() {
 
 #[test]
 fn a_policy_resolves_violated_constraints() {
-    run_cases("merge_constraints.py", &["examples", "invalid_data", "cost", "random_constraints"]);
+    run_cases(
+        "merge_constraints.py",
+        &["examples", "searches_and_counters", "pulls", "invalid_data", "cost", "random_constraints"],
+    );
 }

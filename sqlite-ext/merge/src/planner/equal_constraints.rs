@@ -2,33 +2,36 @@
 
 use std::collections::BTreeMap;
 
-use maniac_sqlite_format::{Schema, has_keyword, same_statement};
+use maniac_sqlite_format::{Schema, Table, has_keyword, same_statement, tokens};
 
-use super::lineages::Schemas;
+use super::lineages::{Lineage, Schemas};
 use super::plan::MergePlan;
 
-/// Returns true if no table is dropped, and those of both sides have equal definitions and unique
-/// indexes.
-pub fn has_equal_constraints(Schemas { ours, theirs, .. }: &Schemas, plan: &MergePlan) -> bool {
-    let (here, there) = (definitions(ours, theirs), definitions(theirs, ours));
-    plan.schema_conflicts.is_empty()
-        && plan.renamed.is_empty()
-        && plan.overwritten.is_empty()
-        && theirs
-            .tables
-            .iter()
-            .all(|table| table.name.starts_with("sqlite_") || plan.tables.table(&table.name).is_some())
+/// Returns true if the tables that both sides have are equal in their names, definitions and unique
+/// indexes, and if no foreign key loses its parent table.
+pub fn has_equal_constraints(Schemas { ours, theirs, .. }: &Schemas, lineages: &[Lineage], plan: &MergePlan) -> bool {
+    let (here, there) = (definitions(ours, theirs, plan), definitions(theirs, ours, plan));
+    let mut shared = lineages.iter().filter_map(|lineage| lineage.ours.as_ref().zip(lineage.theirs.as_ref()));
+    let mut dropped = ours.tables.iter().chain(&theirs.tables).filter(|table| plan.tables.table(&table.name).is_none());
+    plan.replayed.rows() == 0
+        && shared.all(|(ours, theirs)| ours.table.name == theirs.table.name)
+        && !dropped.any(|parent| plan.tables.tables.iter().any(|child| refers_to(child, parent)))
         && here.keys().eq(there.keys())
         && here.values().zip(there.values()).all(|(here, there)| same_statement(here, there))
 }
 
-/// Returns the SQL of the tables that `other` has too and of their unique indexes, by name.
-fn definitions<'s>(schema: &'s Schema, other: &Schema) -> BTreeMap<String, &'s str> {
-    let shared = schema.rows.iter().filter(|row| other.table(&row.table_name).is_some());
-    let definitions = shared.filter_map(|row| {
+fn refers_to(child: &Table, parent: &Table) -> bool {
+    let tokens = tokens(&child.sql).unwrap_or_default();
+    tokens.windows(2).any(|pair| pair[0].is("references") && pair[1].unquoted().eq_ignore_ascii_case(&parent.name))
+}
+
+/// Returns the SQL of the tables that are shared with `other` and of their unique indexes, by name.
+fn definitions<'s>(schema: &'s Schema, other: &Schema, plan: &MergePlan) -> BTreeMap<String, &'s str> {
+    let is_shared = |table: &str| other.table(table).is_some() && !plan.rules.is_local(table);
+    let definitions = schema.rows.iter().filter(|row| is_shared(&row.table_name)).filter_map(|row| {
         let sql = row.sql.as_deref()?;
-        (row.kind == "table" || row.kind == "index" && has_keyword(sql, "unique"))
-            .then(|| (row.name.to_ascii_lowercase(), sql))
+        let is_constraint = row.kind == "table" || row.kind == "index" && has_keyword(sql, "unique");
+        is_constraint.then(|| (row.name.to_ascii_lowercase(), sql))
     });
     definitions.collect()
 }

@@ -327,7 +327,7 @@ fn plan_from(
     }
     plan.rules = rules.clone();
     ruled_tables::check_rules(&mut plan, ours, policy)?;
-    plan.resolves_constraints = scope.is_none() && equal_constraints::has_equal_constraints(&schemas, &plan);
+    plan.resolves_constraints = scope.is_none() && equal_constraints::has_equal_constraints(&schemas, &lineages, &plan);
     plan.with_moved_rows.extend((0..lineages.len()).filter(|&n| moves.has(n)).map(|n| lineages[n].name().to_owned()));
     if !is_revert {
         plan.refusals.extend(required_columns::incomplete_rows(&decisions, &plan)?);

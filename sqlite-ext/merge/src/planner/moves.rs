@@ -159,7 +159,7 @@ pub fn extract(
 impl Moves {
     /// Returns true if either side has moved rows of a lineage.
     pub fn has(&self, lineage: usize) -> bool {
-        self.ours.contains_key(&(lineage, false))
+        [false, true].into_iter().any(|null_key| self.ours.contains_key(&(lineage, null_key)))
     }
 
     /// Translates a changeset from the ancestor's rowids to those of the side `of`. `names` maps

@@ -50,6 +50,9 @@ impl Integrity<'_> {
         let Integrity { db, plan, policy, .. } = *self;
         let model = Model::read(db, &plan.tables)?;
         let (merged, mut suspects) = (State::new(db), Suspects::default());
+        for relation in plan.overwritten.iter().filter_map(|table| model.relation(table)) {
+            suspects.add_table(&model, relation);
+        }
         for changes in [changes, &plan.appended] {
             suspects.add_changes(&model, &merged, changes)?;
         }
@@ -58,7 +61,10 @@ impl Integrity<'_> {
             return Ok(());
         }
         let (ours, theirs) = (to_snapshot(self.sides[0])?, to_snapshot(self.sides[1])?);
-        let sides = [State::of_side(&ours, &model, &plan.renumbered)?, State::of_side(&theirs, &model, &[])?];
+        let sides = [
+            State::of_side(&ours, &model, &plan.renumbered)?,
+            State::of_side(&theirs, &model, &[])?.without_local_tables(&plan.rules),
+        ];
         let mut resolver = Resolver::new(&model, plan, State::new(db), sides, policy)?;
         if policy == Policy::Abort {
             resolver.list_orphans(&orphans)?;

@@ -65,6 +65,12 @@ impl<'m> Resolver<'m> {
         let Some(preferred) = version.filter(|version| is_same_row || version.differences(wanted).is_empty()) else {
             return self.unite(from, wanted, violation);
         };
+        // A rowid has misled if that version is in the table already.
+        if preferred.primary_key().is_none()
+            && self.merged.duplicates(&preferred, 0)?.iter().any(|row| row.differences(&preferred).is_empty())
+        {
+            return self.unite(from, wanted, violation);
+        }
         let Some(mut stored) = self.impose(&Row { rowid: wanted.rowid, ..preferred })? else { return Ok(None) };
         for group in wanted.relation.independent_groups(stored.differences(wanted)) {
             stored = self.update(&stored, &stored.with(&group, wanted.pick(&group)))?.unwrap_or(stored);
@@ -80,6 +86,16 @@ impl<'m> Resolver<'m> {
     /// Discards a row in favour of the one that has its unique key, if there is one.
     fn unite(&mut self, from: &Row<'m>, wanted: &Row<'m>, violation: &str) -> Result<Option<Row<'m>>> {
         let survivor = self.merged.duplicates(wanted, 0)?.into_iter().next();
+        // Their version of a row without a key is unknown after VACUUM, but ours is valid too.
+        if survivor.is_none()
+            && wanted.primary_key().is_none()
+            && from.differences(wanted).is_empty()
+            && let Some(ours) = self.side(Side::Ours).get(wanted)?
+            && let Ok(kept) = self.insert(&ours)?
+        {
+            let reason = format!("{violation}; the change is withdrawn");
+            return self.report(Kind::Constraint, Side::Theirs, Some(wanted), Some(&kept), reason).map(|()| Some(kept));
+        }
         let reason = match &survivor {
             Some(row) => format!("{violation}; row {} is united with row {}", from.key_json(), row.key_json()),
             None => format!("{violation}; the row is withdrawn"),

@@ -119,11 +119,14 @@ impl<'m> Resolver<'m> {
 
     /// Returns true if a row's key, or else its rowid, means the same row on both sides.
     pub fn has_common_key(&self, row: &Row<'m>) -> Result<bool> {
-        Ok(row.primary_key().is_some()
-            || !self.appended.contains(&row.key())
-                && !self.plan.with_moved_rows.contains(&row.relation.table.name)
-                && self.sides[0].get(row)?.is_some()
-                && self.sides[1].get(row)?.is_some())
+        if row.primary_key().is_some() {
+            return Ok(true);
+        } else if self.appended.contains(&row.key()) || self.plan.with_moved_rows.contains(&row.relation.table.name) {
+            return Ok(false);
+        }
+        // A rowid may have been reused, so half of the columns must be equal too.
+        let versions = self.sides[0].get(row)?.zip(self.sides[1].get(row)?);
+        Ok(versions.is_some_and(|(ours, theirs)| 2 * ours.differences(&theirs).len() <= row.values.len()))
     }
 
     /// Returns a merged row as a side has it.

@@ -12,6 +12,7 @@ use super::model::{Model, Reference, Relation};
 use super::row::{Row, Values};
 use crate::apply::table::Statements;
 use crate::planner::{Renumbered, new_id};
+use crate::rules::Rules;
 
 /// The result of a write. The inner error is the message of a constraint that has rejected it.
 pub type Attempt<T> = Result<std::result::Result<T, String>>;
@@ -58,6 +59,12 @@ impl<'c> State<'c> {
             }
         }
         Ok(state)
+    }
+
+    /// Hides a side's local tables, whose rows take no part in the merge.
+    pub fn without_local_tables(mut self, rules: &Rules) -> State<'c> {
+        self.tables.iter_mut().for_each(|tables| tables.retain(|table| !rules.is_local(table)));
+        self
     }
 
     fn exchanged(&self, relation: &Relation, column: usize, value: &Value<'_>) -> Value<'static> {

@@ -45,6 +45,11 @@ impl Suspects {
         changed.values.extend(values.filter(|_| !changed.needs_scan).map(|values| ((end, encoded(&values)), values)));
     }
 
+    /// Notes that all rows of a table may have changed.
+    pub fn add_table(&mut self, model: &Model, relation: &Relation) {
+        ends(model, relation).for_each(|(key, ..)| self.0.entry(key.id).or_default().needs_scan = true);
+    }
+
     pub fn add_orphan(&mut self, Orphan { key, row }: &Orphan<'_>) {
         self.add(key, End::Child, row.complete(&key.from));
     }
