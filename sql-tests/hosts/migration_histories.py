@@ -198,8 +198,6 @@ UPDATE post SET n = (SELECT sum(n) FROM person WHERE name = body) WHERE body IN 
 UPDATE post SET n = (SELECT sum(n) FROM log WHERE log.n = post.body)
 UPDATE post SET body = (SELECT value FROM setting WHERE key = 'a')
 UPDATE log SET n = (SELECT n FROM person WHERE id = json_extract(line, '$.id')) WHERE json_valid(line)
-UPDATE log SET line = n IN (SELECT n FROM person)
-UPDATE log SET line = n NOT IN (SELECT n FROM post WHERE body = 'a')
 DELETE FROM log WHERE n NOT IN (SELECT id FROM person)
 DELETE FROM tag WHERE post IN (SELECT n FROM log GROUP BY n HAVING count(*) > 1)
 DELETE FROM log WHERE EXISTS (SELECT * FROM log o WHERE o.n = log.n AND o.rowid < log.rowid)
@@ -207,8 +205,8 @@ PRAGMA foreign_keys = ON; DELETE FROM person WHERE n % 2
 PRAGMA foreign_keys = ON; UPDATE post SET id = id + 1000 WHERE n % 2
 INSERT INTO log SELECT p.body, t.n FROM post p LEFT JOIN tag t ON t.post = p.id AND t.n > 1
 INSERT INTO log SELECT line, n + 1 FROM log WHERE n < 9
-CREATE TABLE x# AS SELECT DISTINCT t.n, p.author FROM tag t JOIN post p ON p.id = t.post
-CREATE TABLE x# AS SELECT p.author, sum(t.n) s FROM tag t, post p WHERE p.id = t.post GROUP BY p.author
+CREATE TABLE x# AS SELECT DISTINCT t.name, p.author FROM tag t JOIN post p ON p.id = t.post
+CREATE TABLE x# AS SELECT p.id, sum(t.n) s FROM tag t, post p WHERE p.id = t.post GROUP BY p.id
 CREATE TABLE x# AS SELECT post.id, j.value FROM post, json_each(json_array(n, 1)) j
 CREATE TABLE x# AS WITH c(v) AS (VALUES (1), (2)) SELECT id, v FROM person, c
 CREATE TABLE x#(k INTEGER, v); INSERT INTO x# SELECT id, n FROM person WHERE n; ALTER TABLE x# RENAME k TO j; UPDATE log SET line = (SELECT v FROM x# WHERE j = n)
@@ -216,8 +214,12 @@ CREATE TABLE x#(id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO x# SELECT id 
 CREATE TABLE x#(n, at DEFAULT (strftime('%f'))); INSERT INTO x# VALUES (1, 2); INSERT INTO x#(n) SELECT n FROM log
 ALTER TABLE post ADD r#; UPDATE post SET r# = hex(randomblob(8)) WHERE author IN (SELECT id FROM person WHERE n)
 """
-# These need all rows of a table at once.
+# These need many rows at once: a whole table, or all its rows with a NULL.
 UNTRACED = """
+UPDATE log SET line = n IN (SELECT n FROM person)
+UPDATE log SET line = n NOT IN (SELECT n FROM post WHERE body = 'a')
+CREATE TABLE x# AS SELECT DISTINCT t.n, p.author FROM tag t JOIN post p ON p.id = t.post
+CREATE TABLE x# AS SELECT p.author, sum(t.n) s FROM tag t, post p WHERE p.id = t.post GROUP BY p.author
 UPDATE post SET n = (SELECT count(*) FROM person WHERE n < post.n)
 UPDATE post SET n = (SELECT count(*) FROM person WHERE id = author OR n = 1)
 UPDATE person SET n = (SELECT b.n FROM person b WHERE b.id = person.boss)

@@ -280,6 +280,7 @@ def enforced_foreign_keys():
     db.executescript("""PRAGMA foreign_keys = ON; CREATE TABLE kept(user REFERENCES users);
         CREATE TABLE child(user REFERENCES users ON DELETE CASCADE); INSERT INTO child VALUES (1), (20)""")
     call(db, "migration_start", "m", script := "DELETE FROM users WHERE score < 10")
+    fails(lambda: call(open_store(), "migration_start", "m", script), "setting of foreign_keys")
     db.executescript("INSERT INTO child VALUES (2), (21); INSERT INTO kept VALUES (3)")
     fails(lambda: call(db, "migration_cutover", "m"), "held", "no row of users")
     db.execute("UPDATE kept SET user = 20")

@@ -85,7 +85,8 @@ impl<'o> Migration<'o> {
         }
         let _lock = TaskLock::wait(store.log(), Task::Migrate, observer.should_continue)?;
         if let Some(record) = Record::read(store, name)?.filter(|record| record.state != State::Failed) {
-            if (record.source, record.script.as_str()) != (source.branch(), script) {
+            let is_same_setting = record.foreign_keys == foreign_keys || record.state == State::Completed;
+            if (record.source, record.script.as_str()) != (source.branch(), script) || !is_same_setting {
                 return Err(MigrateError::Exists { name: name.into() });
             }
             return Ok(Migration { record, vfs: branch.vfs, observer, _lock });

@@ -15,7 +15,8 @@ pub enum MigrateError {
     #[error("there is no migration \"{name}\"; maniac_migrations lists them")]
     NotFound { name: String },
     #[error(
-        "migration \"{name}\" exists with another script or branch: choose another name, or call maniac_migration_drop"
+        "migration \"{name}\" exists with another script, branch or setting of foreign_keys: choose another name, \
+         or call maniac_migration_drop"
     )]
     Exists { name: String },
     #[error("the script {0}")]

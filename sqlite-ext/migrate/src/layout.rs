@@ -15,7 +15,7 @@ pub type Key = Vec<Value<'static>>;
 
 pub struct Column {
     pub name: String,
-    is_in_key: bool,
+    pub is_in_key: bool,
 }
 
 /// The columns and the key of a table.

@@ -101,9 +101,10 @@ impl Plan {
                      before or after the migration"
                 );
                 return Err(MigrateError::Refused { statement, reason });
-            } else if !is_routine && rows.is_whole_table() && warned.insert(table) {
+            } else if !is_routine && rows.can_be_many(source, layout)? && warned.insert(table) {
                 warnings.push(format!(
-                    "{statement} runs online only while {table} has at most {MAX_SMALL_ROWS} rows, because {reason}"
+                    "{statement} runs online only while it needs at most {MAX_SMALL_ROWS} rows of {table}, because \
+                     {reason}"
                 ));
             }
         }
