@@ -28,8 +28,13 @@ fn a_counter_is_right_or_a_conflict() {
 }
 
 #[test]
+fn random_counters_equal_a_recomputation() {
+    run_cases("merge_rules.py", &["random_counters"]);
+}
+
+#[test]
 fn local_rows_stay_in_their_clone() {
-    run_cases("merge_rules.py", &["local_definitions"]);
+    run_cases("merge_rules.py", &["local_tables", "local_definitions"]);
 }
 
 #[test]
