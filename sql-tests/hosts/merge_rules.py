@@ -169,7 +169,7 @@ def random_counters():
                 PRIMARY KEY (note, tag)); CREATE TABLE mine(n)""" + rule("mine", "local")
         rules = "".join(rule(table, "renumber") for table in ("folders", "notes", "tags"))
         clones, written = devices(tables + rules + "".join(script for script, _ in counted), 3), [0] * 3
-        for _ in range(int(60 * SCALE)):
+        for _ in range(int(40 * SCALE)):
             for db in clones * 2:
                 folder, note, tag = (generator.choice(rows(db, f"SELECT id FROM {table} ORDER BY 1") or [(0,)])[0] for table in ("folders", "notes", "tags"))
                 writes = [

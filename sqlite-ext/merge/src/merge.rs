@@ -365,13 +365,8 @@ impl RowMerge<'_> {
     /// Corrects the values that triggers count, once all rows are in place.
     fn recount(&self, plan: &MergePlan, policy: Policy, applied: &mut Applied) -> Result<()> {
         let Sides { bases, ours, theirs, .. } = &self.sides;
-        let ids: HashMap<_, _> = plan.renumbered.iter().map(|row| ((1, &row.table[..], row.old), row.new)).collect();
-        let recounter = Recounter {
-            db: self.db,
-            open: &|state| to_snapshot([&bases.newest, ours, theirs][state]).ok(),
-            merged_id: &|state, table, id| ids.get(&(state, table, id)).map_or(id, |new| *new),
-            policy,
-        };
+        let new_ids = HashMap::from_iter(plan.renumbered.iter().map(|row| ((&row.table[..], row.old), row.new)));
+        let recounter = Recounter { db: self.db, states: [&bases.newest, ours, theirs], new_ids, policy };
         let doubtful = recounter.run(&plan.counted.recounts, &applied.conflicts)?;
         applied.rolled_back |= doubtful.iter().any(Conflict::is_unresolved);
         applied.conflicts.extend(doubtful);

@@ -1,7 +1,8 @@
 //! Keeps the values that triggers count right, although a merge runs without triggers.
 //!
-//! The sum of both sides' differences is right if the merge makes every change of both sides exactly
-//! once. Otherwise the counter is recomputed from the merged rows, whichever steps have led to them.
+//! The sum of both sides' differences is right if the merge makes every change of both sides
+//! exactly once. Otherwise the counter is recomputed from the merged rows, whichever steps have led
+//! to them.
 //!
 //! - `assignments` parses triggers, and `counter` derives queries from them.
 //! - `recount` runs those queries, and `tally` decides the value of one row.
@@ -31,8 +32,8 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Finds the counters in the schemas of the base, of ours and of theirs. `edited` has the tables
-    /// that we and that they have changed.
+    /// Finds the counters in the schemas of the base, of ours and of theirs. `edited` has the
+    /// tables that we and that they have changed.
     pub fn find(schemas: [&Schema; 3], edited: [&HashSet<String>; 2], rules: &Rules) -> Counters {
         let mut sides = schemas.map(Counter::all);
         let columns: BTreeSet<_> = sides[1..].iter().flat_map(|side| side.keys().cloned()).collect();

@@ -1,17 +1,20 @@
 //! Recomputes counters after all rows are merged, and reports those that cannot be recomputed.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use maniac_base::Value;
 use maniac_history::JsonObject;
 use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{ForeignKey, base_value, is_constraint, is_refusal, sql_value};
+use maniac_store::Snapshot;
 use rusqlite::types::ToSqlOutput;
-use rusqlite::{Connection, Result, params_from_iter};
+use rusqlite::{Connection, params_from_iter};
 
 use super::counter::{Counter, Method};
 use super::tally::{Count, Tally, is_same};
 use crate::conflict::{Conflict, Kind, Policy, object_key};
+use crate::error::Result;
 
 /// The numbers of two states. The others are the base (0) and theirs (2).
 const OURS: usize = 1;
@@ -40,8 +43,8 @@ impl Recount {
         Some(Recount { counter, sides, adds, is_due })
     }
 
-    /// Notes a row that both sides have changed. For each side, `updated` has the lower-case columns
-    /// of its update, or `None` if it has inserted or deleted the row.
+    /// Notes a row that both sides have changed. For each side, `updated` has the lower-case
+    /// columns of its update, or `None` if it has inserted or deleted the row.
     pub fn note_shared_row(&mut self, table: &str, updated: &[Option<Vec<String>>; 2]) {
         let counter = &self.counter;
         let is_read = |columns: &Vec<String>| columns.iter().any(|column| counter.names.contains(column));
@@ -50,8 +53,8 @@ impl Recount {
         self.is_due |= is_source && updated.iter().flatten().all(is_read) || is_own && updated.contains(&None);
     }
 
-    /// Returns true if the result does not depend on the merged value. A sum that counts one deletion
-    /// twice is then not written first, where it could violate a CHECK constraint.
+    /// Returns true if the result does not depend on the merged value. A sum that counts one
+    /// deletion twice is then not written first, where it could violate a CHECK constraint.
     pub(super) fn supplies_values(&self) -> bool {
         self.is_due
             && self.sides.iter().all(|side| side.as_ref() == Some(&self.counter))
@@ -62,10 +65,10 @@ impl Recount {
 /// Runs the recounts of a merge in its transaction.
 pub struct Recounter<'r> {
     pub db: &'r Connection,
-    /// Opens the base (0), ours (1) or theirs (2), unless that state has no branch any more.
-    pub open: &'r dyn Fn(usize) -> Option<Connection>,
-    /// Returns the id that a table's row of one of these states has after the merge.
-    pub merged_id: &'r dyn Fn(usize, &str, i64) -> i64,
+    /// The base, ours and theirs.
+    pub states: [&'r Snapshot; 3],
+    /// The new ids of our rows, by table and old id.
+    pub new_ids: HashMap<(&'r str, i64), i64>,
     pub policy: Policy,
 }
 
@@ -93,7 +96,7 @@ impl Recounter<'_> {
     }
 
     /// Returns the tables with conflicts, and those that a resolution can reach by foreign keys.
-    fn affected_tables(&self, resolved: &[Conflict]) -> Result<BTreeSet<String>> {
+    fn affected_tables(&self, resolved: &[Conflict]) -> rusqlite::Result<BTreeSet<String>> {
         let mut tables: BTreeSet<_> = resolved.iter().map(|conflict| conflict.table.to_ascii_lowercase()).collect();
         if tables.contains("sqlite_schema") {
             let mut all = self.db.prepare("SELECT lower(name) FROM main.sqlite_master")?;
@@ -116,10 +119,8 @@ impl Recounter<'_> {
         let mut is_read = [false; 3];
         if self.load(self.db, counter, MERGED)? {
             for (state, side) in recount.sides.iter().enumerate() {
-                if let Some(side) = side.as_ref().filter(|side| side.key.len() == counter.key.len())
-                    && let Some(db) = (self.open)(state)
-                {
-                    is_read[state] = self.load(&db, side, state)?;
+                if let Some(side) = side.as_ref().filter(|side| side.key.len() == counter.key.len()) {
+                    is_read[state] = self.load(&to_snapshot(self.states[state])?, side, state)?;
                 }
             }
         }
@@ -133,11 +134,12 @@ impl Recounter<'_> {
                 "its triggers cannot be repeated",
             ));
         }
-        self.db.execute_batch("DROP TABLE temp.maniac_counts").map(|()| has_changed)
+        self.db.execute_batch("DROP TABLE temp.maniac_counts")?;
+        Ok(has_changed)
     }
 
     /// Copies the counts of one state. Returns false if there is no query, or SQLite refuses it.
-    fn load(&self, from: &Connection, counter: &Counter, state: usize) -> Result<bool> {
+    fn load(&self, from: &Connection, counter: &Counter, state: usize) -> rusqlite::Result<bool> {
         let (Some(sql), width) = (counter.query(), counter.key.len() + 2) else { return Ok(false) };
         let mut insert =
             self.db.prepare(&format!("INSERT INTO temp.maniac_counts VALUES ({}{state})", "?, ".repeat(width)))?;
@@ -146,8 +148,10 @@ impl Recounter<'_> {
             let mut rows = query.query([])?;
             while let Some(row) = rows.next()? {
                 let mut values = Vec::from_iter((0..width).map(|n| ToSqlOutput::Borrowed(row.get_ref_unwrap(n))));
-                if let Ok(id) = row.get(0) {
-                    values[0] = (self.merged_id)(state, &counter.table, id).into();
+                if state == OURS
+                    && let Some(id) = row.get(0).ok().and_then(|id| self.new_ids.get(&(&counter.table, id)))
+                {
+                    values[0] = (*id).into();
                 }
                 insert.execute(params_from_iter(values))?;
             }

@@ -40,8 +40,8 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Returns the right value, or `None` if the counts do not determine it. `winner` decides between
-    /// two changes of the offset; without one, they are added.
+    /// Returns the right value, or `None` if the counts do not determine it. `winner` decides
+    /// between two changes of the offset; without one, they are added.
     pub fn value(&self, method: &Method, winner: Option<Policy>) -> Option<Value<'static>> {
         let (merged, mut sides) = (&self.merged, self.sides[1..].iter().flatten());
         // A side without the triggers may have written the merged value.

@@ -88,8 +88,8 @@ fn remove(changes: &mut Spool, tables: &HashSet<String>) -> Result<()> {
     Ok(())
 }
 
-/// Fails if one of our rules does not fit the merged tables. A rule that only they have is a conflict
-/// instead, because it cannot be removed here before the merge.
+/// Fails if one of our rules does not fit the merged tables. A rule that only they have is a
+/// conflict instead, because it cannot be removed here before the merge.
 pub fn check_rules(plan: &mut MergePlan, ours: &Snapshot, policy: Policy) -> Result<()> {
     if plan.schema_conflicts.iter().any(Conflict::is_unresolved) {
         return Ok(());

@@ -99,8 +99,8 @@ impl<'t> ValueRules<'t> {
         ValueRules { table: &merged.table, fields: by_rowid.then_some(None).into_iter().chain(fields).collect() }
     }
 
-    /// Merges two inserts of one key, or returns `None` if they may be unrelated rows. That is so if
-    /// SQLite may have chosen the key, and a value would be lost.
+    /// Merges two inserts of one key, or returns `None` if they may be unrelated rows. That is so
+    /// if SQLite may have chosen the key, and a value would be lost.
     pub fn merge_inserts(&self, shape: &Shape, ours: &[Field<'_>], theirs: &[Field<'_>]) -> Option<MergedValues> {
         let merged = (!shape.by_rowid).then(|| self.merge(None, ours, theirs))?;
         let mut lost = merged.conflicting.iter().chain(merged.superseded.iter().map(|(n, _)| n));
@@ -109,7 +109,8 @@ impl<'t> ValueRules<'t> {
         (!lost.any(is_distinct)).then_some(merged)
     }
 
-    /// Merges two updates, whose unchanged fields are undefined. Without `base`, merges two inserts.
+    /// Merges two updates, whose unchanged fields are undefined. Without `base`, merges two
+    /// inserts.
     pub fn merge(&self, base: Option<&[Field<'_>]>, ours: &[Field<'_>], theirs: &[Field<'_>]) -> MergedValues {
         let mut merged = MergedValues { width: ours.len(), ..MergedValues::default() };
         let value = |side: &[Field<'_>], n: usize| side[n].value().or_else(|| base?[n].value()).map(Value::into_owned);
