@@ -249,6 +249,10 @@ impl Matrix<'_> {
                 if *policy != "abort" && query(&db, refused, ()).unwrap().concat() != ["0"] {
                     values.clear();
                 }
+                // A foreign key can delete or restore a row, which must then be listed with its values.
+                let listed = "SELECT new, current FROM maniac_conflicts WHERE kind = 'foreign key'";
+                let listed = query(&db, listed, ()).unwrap().concat().concat();
+                values.retain(|fault| !fault.split_once(": ").is_some_and(|(_, value)| listed.contains(value)));
                 let state = state::read(&fresh);
                 if habit.is_none() {
                     found.extend(self.recorded(into, &fresh, &head[0][0], &state));

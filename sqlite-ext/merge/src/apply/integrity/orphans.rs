@@ -114,7 +114,7 @@ impl<'m> Resolver<'m> {
         let first = if self.has_reference(self.winner, key, row)? { self.winner } else { self.winner.other() };
         for side in [first, first.other()] {
             if let Some(parent) = self.side(side).parent(self.model, key, row)? {
-                let is_lost = self.discarded.contains_key(&parent.key()) || self.collided.contains(&parent.key());
+                let is_lost = self.discarded.contains(&parent.key()) || self.collided.contains(&parent.key());
                 return Ok((side == self.winner || !is_lost).then_some((side, parent)));
             }
         }
@@ -249,7 +249,7 @@ impl<'m> Resolver<'m> {
         };
         if kept.is_none() {
             self.delete(row)?;
-            self.discard(row, None);
+            self.discard(row);
         }
         self.report_orphan(orphan, self.winner.other(), kept.as_ref(), event)
     }

@@ -60,7 +60,7 @@ impl<'m> Resolver<'m> {
 
     /// Resolves a violation by `wanted`, and returns the row that stands for it afterwards.
     fn place(&mut self, from: &Row<'m>, wanted: &Row<'m>, violation: &str) -> Result<Option<Row<'m>>> {
-        let is_same_row = from.primary_key() == wanted.primary_key() && !self.discarded.contains_key(&from.key());
+        let is_same_row = from.primary_key() == wanted.primary_key() && !self.discarded.contains(&from.key());
         let version = self.version(self.winner, from)?;
         let Some(preferred) = version.filter(|version| is_same_row || version.differences(wanted).is_empty()) else {
             return self.unite(from, wanted, violation);
@@ -101,13 +101,13 @@ impl<'m> Resolver<'m> {
             None => format!("{violation}; the row is withdrawn"),
         };
         self.report(Kind::Constraint, self.winner.other(), Some(from), survivor.as_ref(), reason)?;
-        self.discard(from, survivor.clone());
+        self.discard(from);
         Ok(survivor)
     }
 
     /// Notes that a row must not be restored. A rowid would not identify it any longer.
-    pub fn discard(&mut self, row: &Row<'m>, survivor: Option<Row<'m>>) {
-        self.discarded.extend(row.primary_key().map(|_| (row.key(), survivor)));
+    pub fn discard(&mut self, row: &Row<'m>) {
+        self.discarded.extend(row.primary_key().map(|_| row.key()));
     }
 
     /// Inserts a row of the winning side. The rows that have its unique keys are placed again.

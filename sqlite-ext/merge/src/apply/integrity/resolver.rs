@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
-use maniac_base::Value;
 use maniac_changeset::{Op, Target};
 use rusqlite::Result;
 
 use super::model::{Model, Reference};
-use super::row::{Row, RowKey, encoded};
+use super::row::{Row, RowKey};
 use super::state::{Attempt, State};
 use super::suspects::Suspects;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
@@ -49,8 +48,8 @@ pub struct Resolver<'m> {
     pub replaced: Vec<Replacement<'m>>,
     /// The foreign key, the row and the new values of each reference that has been redirected.
     pub redirected: HashSet<(usize, RowKey<'m>, Vec<u8>)>,
-    /// The rows of the losing side that cannot be kept, each with the row that it is united with.
-    pub discarded: BTreeMap<RowKey<'m>, Option<Row<'m>>>,
+    /// The rows of the losing side that cannot be kept.
+    pub discarded: HashSet<RowKey<'m>>,
     /// The primary keys that mean another row on the losing side than in the merge.
     pub collided: HashSet<RowKey<'m>>,
     /// The parent rows whose change has been withdrawn for a foreign key.
@@ -213,12 +212,6 @@ impl<'m> Resolver<'m> {
             let now = self.merged.get(row)?;
             applied.rows += u64::from(now.map_or(*existed, |now| !existed || !now.differences(row).is_empty()));
         }
-        for renumbered in &mut applied.renumbered {
-            let key = (&renumbered.table[..], encoded(&[Value::Integer(renumbered.new)]));
-            let united = self.discarded.get(&key).and_then(|row| row.as_ref()?.primary_key()?[0].as_integer());
-            renumbered.new = united.unwrap_or(renumbered.new);
-        }
-        applied.renumbered.retain(|row| row.old != row.new);
         applied.rolled_back |= self.conflicts.iter().any(Conflict::is_unresolved);
         applied.conflicts.append(&mut self.conflicts);
         Ok(())
