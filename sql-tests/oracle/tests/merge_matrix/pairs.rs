@@ -249,7 +249,7 @@ impl Matrix<'_> {
                 if *policy != "abort" && query(&db, refused, ()).unwrap().concat() != ["0"] {
                     values.clear();
                 }
-                // A foreign key can delete or restore a row, which must then be listed with its values.
+                // A foreign key can delete or restore a row, whose values must then be listed.
                 let listed = "SELECT new, current FROM maniac_conflicts WHERE kind = 'foreign key'";
                 let listed = query(&db, listed, ()).unwrap().concat().concat();
                 values.retain(|fault| !fault.split_once(": ").is_some_and(|(_, value)| listed.contains(value)));

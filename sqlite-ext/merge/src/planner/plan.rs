@@ -90,7 +90,7 @@ pub struct MergePlan {
     pub increments: Spool,
     /// For a repair, the rowids of the rows that `changes` and that `replayed` insert.
     pub rowids: [Option<Rowids>; 2],
-    /// True for a merge of sides with the same constraints, all of whose violations a policy resolves.
+    /// True for a merge of sides with the same constraints, whose violations a policy resolves.
     pub resolves_constraints: bool,
     /// The tables without a key in which a side has given rows other rowids.
     pub with_moved_rows: Vec<String>,

@@ -121,7 +121,7 @@ impl<'m> Resolver<'m> {
         Ok(None)
     }
 
-    /// Returns the new row that stands for a missing row of `side`. It has a unique key of that row,
+    /// Returns the new row that stands for a missing row of `side`. It has one of its unique keys,
     /// as after an earlier merge, or is evidently that row under another primary key.
     fn successor(&self, key: &Reference, side: Side, missing: &Row<'m>) -> Result<Option<Row<'m>>> {
         let (relation, mut candidates) = (missing.relation, self.merged.duplicates(missing, 0)?);
@@ -139,7 +139,7 @@ impl<'m> Resolver<'m> {
         Ok(self.version(side, &row)?.is_none().then_some(row))
     }
 
-    /// Follows the actions of all cases. If some are forbidden, withdraws only their causes instead,
+    /// Follows the actions of all cases. If some are forbidden, only withdraws their causes,
     /// because that may give the other orphans their parents back.
     fn follow_or_withdraw(&mut self, cases: &[Case<'m>]) -> Result<()> {
         let (listed, mut blockers) = (self.conflicts.len(), Vec::new());
@@ -232,7 +232,7 @@ impl<'m> Resolver<'m> {
         Ok(())
     }
 
-    /// Withdraws a reference of the losing side. The row gets the reference that it has on the winning
+    /// Withdraws a reference of the losing side. The row gets the one that it has on the winning
     /// side. A row that is missing there is reset if its foreign key says so, and else deleted.
     pub fn detach(&mut self, orphan: &Orphan<'m>, event: &str) -> Result<()> {
         let Orphan { key, row } = orphan;

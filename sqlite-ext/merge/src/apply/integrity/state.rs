@@ -175,7 +175,7 @@ impl<'c> State<'c> {
         )
     }
 
-    /// Returns, for each unique key after the first `skipped`, the row that has the values of `row`.
+    /// Returns, for each unique key after the first `skipped`, the row with the values of `row`.
     pub fn duplicates<'m>(&self, row: &Row<'m>, skipped: usize) -> Result<Vec<Row<'m>>> {
         let (relation, mut found) = (row.relation, Vec::new());
         let fields = relation.table.columns.iter().zip(&row.values).enumerate().map(|(n, (column, value))| {
