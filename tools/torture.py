@@ -113,6 +113,7 @@ SUITES = {
     "migrations": sql("migrations::random_"),
     "undo": sql("undo::random_", max_scale=8, CASES=50),
     "clones": sql("clones::random_"),
+    "notes": sql("clones::devices_of_a_notes", max_scale=4, DAYS=365),
     "http": sql("monitoring::clients_"),
     "events": sql("events::(random_|kafka_resumes)", max_scale=4, STEPS=200),
     **{f"kafka_{version}": kafka(version) for version in (1, 2)},

@@ -48,6 +48,11 @@ fn a_snapshot_bounds_the_cost_of_a_clone() {
 }
 
 #[test]
+fn devices_of_a_notes_application_converge() {
+    run_cases("notes_devices.py", &["simulation"]);
+}
+
+#[test]
 fn an_origin_can_be_in_s3() {
     let bucket = maniac_sql_tests::bucket::Bucket::new("origin");
     for case in ["round_trip", "concurrent_pushes"] {

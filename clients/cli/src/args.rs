@@ -538,6 +538,9 @@ pub struct Push {
 #[derive(clap::Args)]
 pub struct SyncArgs {
     pub store: PathBuf,
+    /// Do not sync, but list the tables that will conflict between clones, each with its remedy
+    #[arg(long)]
+    pub check: bool,
     /// The pause between two syncs
     #[arg(long, value_name = "DURATION", default_value = "1 second")]
     pub interval: String,

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use crate::args::{CloneArgs, Pull, Push, SyncArgs};
 use crate::context::{Context, Session, utf8};
 use crate::failure::Result;
+use crate::output::text;
 use crate::transfer::options_text;
 use crate::{merge, signals};
 
@@ -28,13 +29,20 @@ pub fn clone(context: &Context, args: CloneArgs) -> Result {
 
 pub fn pull(context: &Context, args: &Pull) -> Result {
     let session = open(context, &args.store)?;
-    let options = args.policy.with(&[(args.renumber, "renumber"), (args.merge_schemas, "merge schemas"), (args.dry_run, "dry run")]);
+    let options = args.policy.with(&[
+        (args.renumber, "renumber"),
+        (args.merge_schemas, "merge schemas"),
+        (args.dry_run, "dry run"),
+    ]);
     merge::report(context, &session, "Pulled", args.dry_run, session.json("SELECT maniac_pull(?)", [options]))
 }
 
 pub fn push(context: &Context, args: Push) -> Result {
     let summary = open(context, &args.store)?
         .json("SELECT maniac_push(?, ?)", (&args.url, options_text(args.options.as_ref())))?;
+    for warning in summary["warnings"].as_array().into_iter().flatten() {
+        eprintln!("maniac: warning: {}", text(warning));
+    }
     let text = if summary["pushed"] == true {
         format!("Pushed {} bytes.", summary["bytes"])
     } else {
@@ -43,9 +51,20 @@ pub fn push(context: &Context, args: Push) -> Result {
     context.output.done(&text, &summary)
 }
 
+fn check(context: &Context, session: &Session) -> Result {
+    let warnings = session.records("SELECT * FROM maniac_sync_check", [])?;
+    let lines = warnings.iter().map(|row| ["target", "problem", "remedy"].map(|name| text(&row[name])));
+    let mut lines = Vec::from_iter(lines.map(|[target, problem, remedy]| format!("{target}: {problem}\n  {remedy}")));
+    lines.extend(warnings.is_empty().then(|| "The schema shows no cause of conflicts between unrelated edits.".into()));
+    context.output.done(&lines.join("\n"), &json!({"warnings": warnings}))
+}
+
 /// Syncs until a signal arrives, and reports each new error on standard error.
 pub fn run(context: &Context, args: &SyncArgs) -> Result {
     let session = open(context, &args.store)?;
+    if args.check {
+        return check(context, &session);
+    }
     session.value("SELECT maniac_sync(?, ?)", [&args.interval, &args.policy.with(&[])])?;
     eprintln!("maniac: info: syncing {} every {}", args.store.display(), args.interval);
     let mut reported = Value::Null;

@@ -33,6 +33,7 @@ mod review;
 mod rules;
 mod search;
 mod spool;
+mod sync_check;
 mod virtual_base;
 
 pub use apply::changeset::apply;
@@ -49,6 +50,7 @@ pub use repair::file::writable_file;
 pub use repair::preview::Preview;
 pub use repair::request::{Repair, revert};
 pub use rules::{Rule, Rules};
+pub use sync_check::{SyncWarning, sync_check};
 
 #[cfg(test)]
 mod tests;

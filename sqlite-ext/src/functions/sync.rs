@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use maniac_base::{BranchId, duration};
-use maniac_merge::Options;
+use maniac_merge::{Options, SyncWarning};
 use maniac_sqlite_host::Branch;
 use maniac_sync::{Location, Origin, Transfer};
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
@@ -59,11 +59,15 @@ pub fn push(context: &Context<'_>) -> Result<String> {
             .as_ref()
             .map_or_else(|| Location::of(&main.store), |url| Location::new(url, &options.unwrap_or_default()))?;
         let origin = Origin::open(&PROCESS, &main.store, location, &should_continue, &progress)?;
+        let warnings = if url.is_some() { maniac_merge::sync_check(&main.head()?)? } else { Vec::new() };
         if url.is_some() {
             origin.adopt()?;
         }
         let pushed = maniac_merge::push(&main, &origin)?;
-        Ok(to_json(vec![("pushed", pushed.into()), ("bytes", origin.transfer().bytes.into())]))
+        let mut summary = vec![("pushed", pushed.into()), ("bytes", origin.transfer().bytes.into())];
+        let describe = |SyncWarning { target, problem, remedy }| format!("{target}: {problem} {remedy}");
+        summary.extend((!warnings.is_empty()).then(|| ("warnings", warnings.into_iter().map(describe).collect())));
+        Ok(to_json(summary))
     })
 }
 

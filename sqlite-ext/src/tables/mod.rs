@@ -30,6 +30,7 @@ const TABLES: &[TableFunction] = &[
     history::LOG,
     history::ROW_HISTORY,
     origin::ORIGIN,
+    origin::SYNC_CHECK,
     preview::REPAIR_DIFF,
     preview::REPAIR_SQL,
     route_log::ROUTE_LOG,

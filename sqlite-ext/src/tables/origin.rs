@@ -1,4 +1,4 @@
-//! `maniac_origin`: one row if the store is a clone, or has been pushed.
+//! `maniac_origin` and `maniac_sync_check`, which describe a store as a clone.
 
 use maniac_base::BranchId;
 use maniac_history::relations::{Field, Relation, Rows, Type};
@@ -38,4 +38,18 @@ fn origin(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     );
     row.push(thread.and_then(|thread| thread.control.last_error.lock().clone()).into());
     Ok(Box::new(std::iter::once(Ok(row))))
+}
+
+const WARNINGS: Relation = Relation {
+    name: "maniac_sync_check",
+    description: "Lists the tables and columns of main that will conflict between clones, each with its remedy.",
+    columns: &[("target", Type::Text), ("problem", Type::Text), ("remedy", Type::Text)],
+};
+
+pub const SYNC_CHECK: TableFunction = TableFunction::new(WARNINGS, sync_check);
+
+fn sync_check(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
+    let warnings = maniac_merge::sync_check(&session.database.store().newest_snapshot(BranchId::MAIN)?.1)?;
+    let rows = warnings.into_iter().map(|warning| [warning.target, warning.problem, warning.remedy]);
+    Ok(Box::new(rows.map(|row| Ok(row.map(|text| Some(text).into()).into()))))
 }

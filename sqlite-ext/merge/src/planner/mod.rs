@@ -70,7 +70,7 @@ pub use self::scan::{append_table, changes, count_rows};
 pub use self::schema::in_main;
 pub use self::scope::Scope;
 use self::tables::{Edited, edited};
-pub use self::virtual_tables::{ShadowChanges, Translated, content_query, translate};
+pub use self::virtual_tables::{ShadowChanges, Translated, content_query, translate, unmergeable_tables};
 use self::written_columns::WrittenColumns;
 use crate::conflict::Policy;
 use crate::counters::Counters;

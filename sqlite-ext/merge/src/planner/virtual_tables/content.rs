@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use maniac_sqlite_format::{ModuleCall, Schema, Table, TableKind, quote_identifier};
 
+use super::triggers::mentions;
+
 /// The content of a virtual table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
@@ -53,6 +55,18 @@ pub fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> {
         found.insert(table.name.to_ascii_lowercase(), entry);
     }
     found
+}
+
+/// Returns the virtual tables whose content can neither be read nor derived from their triggers.
+pub fn unmergeable_tables(schema: &Schema) -> Vec<String> {
+    let is_derived = |table: &Table| {
+        let mut triggers = schema.rows.iter().filter(|row| row.kind == "trigger").filter_map(|row| row.sql.as_deref());
+        matches!(&table.kind, TableKind::Virtual { module } if module.eq_ignore_ascii_case("fts5"))
+            && triggers.any(|sql| mentions(sql, &table.name))
+    };
+    let tables = virtual_tables(schema).into_values();
+    let opaque = tables.filter(|found| found.content == Content::Opaque && !found.storage.is_empty());
+    opaque.filter(|found| !is_derived(&found.table)).map(|found| found.table.name.clone()).collect()
 }
 
 /// Returns a query for the indexed columns of the content table, if `sql` creates an

@@ -27,7 +27,7 @@ use maniac_store::Snapshot;
 pub use self::apply::{ShadowChanges, Translated, translate};
 pub use self::content::Content;
 use self::content::VirtualTable;
-pub use self::content::content_query;
+pub use self::content::{content_query, unmergeable_tables};
 pub use self::replaced::Replacements;
 use self::replaced::ShadowRule;
 pub use self::searches::{SearchInputs, Searches};

@@ -1,0 +1,132 @@
+//! Predicts from a schema and its rules which tables will conflict when several clones write.
+
+use maniac_history::schema_of;
+use maniac_sqlite_format::{Schema, Table, TableKind};
+use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_store::Snapshot;
+
+use crate::apply::constraints;
+use crate::bookkeeping::is_bookkeeping;
+use crate::counters::Counters;
+use crate::error::Result;
+use crate::planner::{Constraints, unmergeable_tables};
+use crate::rules::{Rule, Rules};
+
+/// The name of a column with the time of a row's last change has one of these words. The rest of
+/// the name is one of `TIME_AFFIXES`, apart from underscores.
+const CHANGE_WORDS: [&str; 6] = ["updated", "update", "modified", "modification", "changed", "edited"];
+const TIME_AFFIXES: [&str; 11] = ["", "at", "on", "ts", "ms", "time", "date", "unix", "timestamp", "last", "lastat"];
+
+/// A cause of conflicts between unrelated edits.
+pub struct SyncWarning {
+    /// A table, or `table.column`.
+    pub target: String,
+    /// A sentence that says what happens.
+    pub problem: String,
+    /// A sentence that says how to avoid or resolve it.
+    pub remedy: String,
+}
+
+/// Returns the warnings in the order of their targets. It reads no rows except the rules.
+///
+/// # Errors
+/// `BadRule` or `Host`.
+pub fn sync_check(snapshot: &Snapshot) -> Result<Vec<SyncWarning>> {
+    let (schema, rules) = (schema_of(snapshot)?, Rules::read(snapshot)?);
+    let unchanged = Default::default();
+    let mut check = Check {
+        constraints: constraints::read(&to_snapshot(snapshot)?)?,
+        counters: Counters::find([&schema; 3], [&unchanged; 2], &rules),
+        rules: &rules,
+        warnings: Vec::new(),
+    };
+    for table in schema.tables.iter().filter(|table| is_application_table(table) && !rules.is_local(&table.name)) {
+        check.primary_key(table);
+        check.unique_keys(table);
+        check.columns(table);
+    }
+    check.virtual_tables(&schema);
+    check.warnings.sort_by(|one, other| one.target.cmp(&other.target));
+    Ok(check.warnings)
+}
+
+fn is_application_table(table: &Table) -> bool {
+    let is_internal = ["sqlite_", "maniac_"].iter().any(|prefix| table.name.starts_with(prefix));
+    matches!(table.kind, TableKind::Ordinary) && !is_internal && !is_bookkeeping(table)
+}
+
+fn is_time_of_change(column: &str) -> bool {
+    let name = column.to_ascii_lowercase().replace('_', "");
+    CHANGE_WORDS.iter().any(|word| name.contains(word) && TIME_AFFIXES.contains(&name.replace(word, "").as_str()))
+}
+
+fn declaration(target: &str, rule: &Rule) -> String {
+    format!("SELECT maniac_merge_rule('{}', '{rule}')", target.replace('\'', "''"))
+}
+
+struct Check<'c> {
+    constraints: Constraints,
+    counters: Counters,
+    rules: &'c Rules,
+    warnings: Vec<SyncWarning>,
+}
+
+impl Check<'_> {
+    fn warn(&mut self, target: &str, problem: &str, remedy: &str) {
+        self.warnings.push(SyncWarning { target: target.into(), problem: problem.into(), remedy: remedy.into() });
+    }
+
+    fn primary_key(&mut self, table: &Table) {
+        if self.rules.renumbers(&table.name) {
+            return;
+        }
+        let renumber = declaration(&table.name, &Rule::Renumber);
+        let is_reference = |id: usize| {
+            let name = (table.name.to_ascii_lowercase(), table.columns[id].name.to_ascii_lowercase());
+            self.constraints.foreign_keys.iter().any(|key| key.child == name)
+        };
+        if table.rowid_alias.is_some_and(|id| !is_reference(id)) {
+            let remedy = format!("Use UUIDs or, if only foreign keys hold the ids, run {renumber}.");
+            self.warn(&table.name, "Two clones give their new rows the same id.", &remedy);
+        } else if table.key.is_empty() {
+            let remedy = format!("Add a primary key, or run {renumber}.");
+            self.warn(&table.name, "Equal new rows of two clones can count as one.", &remedy);
+        }
+    }
+
+    fn unique_keys(&mut self, table: &Table) {
+        let primary = Vec::from_iter(table.key.iter().map(|part| table.columns[part.column].name.to_ascii_lowercase()));
+        let keys = self.constraints.unique_keys.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&table.name));
+        let keys = keys.filter(|(_, columns)| *columns != primary).map(|(_, columns)| {
+            Vec::from_iter(columns.iter().map(|name| if name.is_empty() { "an expression" } else { name })).join(", ")
+        });
+        for key in Vec::from_iter(keys) {
+            let problem = format!("Two clones can insert the same value of the unique key ({key}).");
+            self.warn(&table.name, &problem, "Pull with the policy 'ours' or 'theirs', which unites such rows.");
+        }
+    }
+
+    fn columns(&mut self, table: &Table) {
+        for name in table.columns.iter().map(|column| &column.name) {
+            let (problem, rule) = if self.counters.has(&table.name, name) && self.rules.own(&table.name, name).is_none()
+            {
+                ("A trigger counts in this column on each clone.", Rule::Sum)
+            } else if is_time_of_change(name) && self.rules.of_column(&table.name, name).is_none() {
+                ("Any two edits of one row both change this time.", Rule::Max)
+            } else {
+                continue;
+            };
+            if rule.check(table, name).is_ok() {
+                let target = format!("{}.{name}", table.name);
+                self.warn(&target, problem, &format!("Run {}.", declaration(&target, &rule)));
+            }
+        }
+    }
+
+    fn virtual_tables(&mut self, schema: &Schema) {
+        for name in unmergeable_tables(schema) {
+            let problem = "No policy can merge two clones' changes of this virtual table.";
+            self.warn(&name, problem, "Write to it on one clone only, or keep it in another database.");
+        }
+    }
+}
