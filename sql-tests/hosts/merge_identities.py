@@ -120,6 +120,46 @@ def random_graph(seed, seen):
         db.close()
 
 
+def contested_graphs():
+    """Branches or clones write without regard to each other, and policies decide."""
+    # In the fixed seeds, rows replace each other through policies, also as children and in merge bases.
+    for seed in [7, 62, 71, 83, 296, 299, *range(SEED * 1000, SEED * 1000 + 4 * SCALE)]:
+        contested_graph(seed)
+
+
+def contested_graph(seed):
+    rng, names, is_synced, rules = random.Random(seed), ["main", "one", "two"], seed % 2, RULES * (seed % 4 < 2)
+    setup = NOTES.format("") + rules
+    dbs = list(clones(setup) if is_synced else branches(setup, *names[1:]))
+    if is_synced:
+        call(dbs[0], "clone", "origin", "phone.maniac")
+        dbs.append(open_store("phone"))
+    for step in range(80):
+        db, policy = rng.choice(dbs), rng.choice(["ours", "theirs"])
+        db.execute("PRAGMA foreign_keys = ON")
+        if rng.random() < 0.65:
+            last = f"id = (SELECT id FROM notes ORDER BY id DESC LIMIT 1 OFFSET {rng.choice([0, 0, 1])})"
+            db.execute(rng.choice([
+                *[f"INSERT INTO notes(token) VALUES ('t{step}')"] * 2,
+                f"DELETE FROM notes WHERE {last}",
+                f"UPDATE notes SET a = token || ' {step}' WHERE {last}",
+                f"INSERT INTO replies(note, token) SELECT id, token || ' {step}' FROM notes WHERE {last}",
+            ]))
+            continue
+        if is_synced:
+            call(db, "pull", policy)
+            if rng.random() < 0.7:
+                call(db, "push")
+        else:
+            call(db, "merge", rng.choice([name for name, other in zip(names, dbs) if other is not db]), policy)
+        written = rows(db, "SELECT ifnull(a, token), token FROM notes") + rows(db, REPLIES)
+        assert all(text.split()[0] == token for text, token in written), (seed, step, written)
+        assert rows(db, "SELECT token FROM notes GROUP BY 1 HAVING count(*) > 1") == [], (seed, step)
+        assert_indexed(db)
+    for db in dbs:
+        db.close()
+
+
 def conflicting_bases():
     """Staging and main resolve the conflict of two features, alike or differently."""
     second = {"UPDATE t SET a = 2": [(2,)], "DELETE FROM t": []}

@@ -54,7 +54,7 @@ impl Identities {
 /// The versions of a merge as they are stored, and how their rows must move.
 pub struct Matching {
     identities: Rc<Identities>,
-    base: Node,
+    base: Base,
     pub sides: [Node; 2],
     pub alignment: Alignment,
     disputes: Option<Disputes>,
@@ -76,7 +76,7 @@ impl Matching {
             let ids = alignment.base.clone().with_displaced(&rival.snapshot)?;
             disputes = Disputes::between(&aligned, &relocated(&rival.snapshot, &ids)?)?;
         }
-        let (identities, base, sides) = (identities.clone(), base.node.clone(), sides.map(Node::clone));
+        let (identities, base, sides) = (identities.clone(), base.clone(), sides.map(Node::clone));
         Ok((Matching { identities, base, sides, alignment, disputes }, [aligned, ours?, theirs?]))
     }
 
@@ -96,20 +96,23 @@ impl Matching {
     ) -> Result<MergePlan> {
         let (mut bases, mut conflicts) = (bases.clone(), Vec::new());
         if let Some(disputes) = &self.disputes {
-            (bases.newest, conflicts) = disputes.settle(&bases.newest, sides, policy)?;
+            (bases.newest, conflicts) = disputes.settle(&bases.newest, &self.base.collisions, sides, policy)?;
         }
         if !bases.others.is_empty() && self.identities.has_changed_ids {
             let reason = "the merge bases cannot be merged, so renumbered rows may be confused (either policy merges \
                           from the newest base; check the result with maniac_diff)";
             conflicts.push(Conflict::of_object("database", "main", reason, policy));
         }
-        let mut plan = plan_from(&bases)?;
-        let replaced = self.replaced_rows(&plan)?;
-        if !replaced.is_empty() {
-            bases.newest = reuse::without(&bases.newest, &replaced)?;
+        let (mut plan, mut replaced) = (plan_from(&bases)?, BTreeSet::new());
+        // A replaced row counts as inserted, so its references may reveal further ones.
+        while let found = self.replaced_rows(&plan, &replaced)?
+            && !found.is_subset(&replaced)
+        {
+            bases.newest = reuse::without(&bases.newest, &found)?;
             plan = plan_from(&bases)?;
-            reuse::explain(&mut plan.conflicts, &replaced);
+            replaced.extend(found);
         }
+        reuse::explain(&mut plan.conflicts, &replaced);
         let (of_rows, of_tables): (Vec<_>, _) = conflicts.into_iter().partition(|conflict| conflict.kind == Kind::Both);
         plan.conflicts.extend(of_rows);
         plan.schema_conflicts.extend(of_tables);
@@ -117,12 +120,13 @@ impl Matching {
     }
 
     /// Returns the rows that one side has replaced and the other one uses, unless ids may change.
-    fn replaced_rows(&self, plan: &MergePlan) -> Result<BTreeSet<(String, i64)>> {
+    fn replaced_rows(&self, plan: &MergePlan, known: &BTreeSet<(String, i64)>) -> Result<BTreeSet<(String, i64)>> {
         let (Identities { ledger, tables, .. }, mut rows) = (&*self.identities, BTreeSet::new());
-        for (side, updates) in self.sides.iter().zip(&plan.shared_updates) {
+        for (side, mut updates) in self.sides.iter().zip(plan.shared_updates.clone()) {
+            reuse::add_children([&self.base.node.snapshot, &side.snapshot], known, &mut updates)?;
             for (table, ids) in updates.iter().filter(|(table, _)| !tables.contains(&table.to_ascii_lowercase())) {
                 let replaced =
-                    reuse::replaced(ledger, [&self.base, side], table, &Vec::from_iter(ids.iter().copied()))?;
+                    reuse::replaced(ledger, [&self.base.node, side], table, &Vec::from_iter(ids.iter().copied()))?;
                 rows.extend(replaced.into_iter().map(|id| (table.clone(), id)));
             }
         }

@@ -127,7 +127,7 @@ pub fn merge_rows(db: &Connection, branch: &Branch, source: Source<'_>, options:
     Ok(merged)
 }
 
-/// Merges two merge bases into a draft. Also returns true if they had conflicts.
+/// Merges two merge bases into a draft. Also returns their conflicts.
 fn merge_drafts(
     vfs: &dyn Vfs,
     options: &Options,
@@ -135,7 +135,7 @@ fn merge_drafts(
     base: &Base,
     nodes: [&Node; 2],
     policy: Policy,
-) -> Result<(Node, bool)> {
+) -> Result<(Node, Vec<Conflict>)> {
     let options = Options { policy, renames: Vec::new(), ..options.clone() };
     let (mut applied, mut matching) = (Applied::default(), None);
     let draft = edit_draft(&nodes[OURS].snapshot, |db| {
@@ -147,11 +147,11 @@ fn merge_drafts(
         Result::Ok(merge.atomic.commit()?)
     })?;
     let node = matching.expect("merge bases are matched").into_node(draft, &applied.renumbered);
-    Ok((node, !applied.conflicts.is_empty()))
+    Ok((node, applied.conflicts))
 }
 
-/// Merges two nodes into a draft, and also returns true if they had conflicts.
-type MergeBasesWith<'m> = &'m dyn Fn(&Rc<Identities>, &Base, [&Node; 2], Policy) -> Result<(Node, bool)>;
+/// Merges two nodes into a draft, and also returns their conflicts.
+type MergeBasesWith<'m> = &'m dyn Fn(&Rc<Identities>, &Base, [&Node; 2], Policy) -> Result<(Node, Vec<Conflict>)>;
 
 /// The inputs of a merge.
 pub struct Sides<'m> {

@@ -1,13 +1,13 @@
 //! Finds ids that have passed from a deleted row to a new one, which a difference shows as an update.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use maniac_changeset::Op;
 use maniac_history::schema_of;
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::private_connection::to_branch;
-use maniac_sqlite_host::{Atomic, Branch, edit_draft};
+use maniac_sqlite_host::private_connection::{to_branch, to_snapshot};
+use maniac_sqlite_host::{Atomic, Branch, ForeignKey, edit_draft};
 use maniac_store::Snapshot;
 use maniac_sync::Tracking;
 
@@ -29,6 +29,36 @@ pub fn replaced(ledger: &Ledger, [base, side]: [&Node; 2], table: &str, updated:
     let tracer = Tracer::new(ledger, table, ledger.has_merges(base.snapshot.store(), table)?);
     let found = tracer.follow(base, side, updated.iter().copied().map(Some).collect())?;
     Ok(updated.iter().zip(found).filter(|(id, now)| Some(**id) != *now).map(|(id, _)| *id).collect())
+}
+
+/// Adds to `found` the rows of a side that refer to one of `parents`, and differ from the base's
+/// rows with their ids. Such a reference is in no difference if the base's row has it too.
+pub fn add_children(
+    [base, side]: [&Snapshot; 2],
+    parents: &BTreeSet<(String, i64)>,
+    found: &mut BTreeMap<String, BTreeSet<i64>>,
+) -> Result<()> {
+    if parents.is_empty() {
+        return Ok(());
+    }
+    let db = to_snapshot(side)?;
+    for ForeignKey { child, parent, columns, .. } in ForeignKey::all(&db, "main")? {
+        let (Some(old), Some(new), [(from, _)]) =
+            (RowsById::open(base, &child)?, RowsById::open(side, &child)?, &columns[..])
+        else {
+            continue;
+        };
+        let ids = parents.iter().filter(|(table, _)| table.eq_ignore_ascii_case(&parent)).map(|(_, id)| id.to_string());
+        let (table, from, ids) = (quote_identifier(&child), quote_identifier(from), Vec::from_iter(ids).join(", "));
+        let mut query = db.prepare(&format!("SELECT _rowid_ FROM {table} WHERE {from} IN ({ids})"))?;
+        for id in query.query_map([], |row| row.get(0))? {
+            let id = id?;
+            if old.has(id)? && old.record(id)? != new.record(id)? {
+                found.entry(child.clone()).or_default().insert(id);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns a base without the rows. Each then collides with its successor, as two new rows do.

@@ -249,7 +249,8 @@ impl<'t> Tracer<'t> {
                 self.detours.set(self.detours.get() - 1);
                 let mut kept = vec![None; ids.len()];
                 for base in bases.others.iter().chain([&bases.newest]) {
-                    fill(&mut kept, self.follow(&Node::stored(base), &Node::stored(&other.snapshot), taken.clone())?);
+                    let follow = |ids, side: &Snapshot| self.follow(&Node::stored(base), &Node::stored(side), ids);
+                    fill(&mut kept, follow(follow(taken.clone(), &other.snapshot)?, &own.snapshot)?);
                 }
                 kept
             }

@@ -176,10 +176,8 @@ fn plan_from(
             && rusqlite::version_number() >= 3_035_000;
     }
     if scope.is_none() {
-        plan.shared_updates = [
-            shared_updates::find(&our_changes, &their_changes, theirs, &schemas.theirs)?,
-            shared_updates::find(&their_changes, &our_changes, ours, &schemas.ours)?,
-        ];
+        let (here, there) = ((&our_changes, ours, &*schemas.ours), (&their_changes, theirs, &*schemas.theirs));
+        plan.shared_updates = [shared_updates::find(here, there)?, shared_updates::find(there, here)?];
     }
     let edited = Edited {
         columns_here: WrittenColumns::read(&our_changes, &schemas.ours)?,

@@ -1,24 +1,30 @@
-//! Finds the rows that one side seems to have updated, while the other side changes them or refers
-//! to them. For these alone it matters whether the update is a new row under a reused id.
+//! Finds the updates that the other side's changes could mix with the old row. For these alone it
+//! matters whether the update is really a new row under a reused id.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use maniac_changeset::{Change, Op, Record, TableHeader};
+use maniac_changeset::{Change, Op, TableHeader};
 use maniac_sqlite_format::{Schema, TableKind};
 use maniac_store::Snapshot;
 
 use super::key::integer_key;
-use super::reused_keys::ReusedKeys;
+use super::reused_keys::{ReusedKeys, RowId};
 use crate::error::Result;
 use crate::key_filter::KeyFilter;
 use crate::spool::Spool;
 
-/// Returns the ids by table. `other` has the changes of `snapshot`, whose schema is `schema`.
+/// The changes of a side, its snapshot and its schema.
+type Side<'s> = (&'s Spool, &'s Snapshot, &'s Schema);
+
+fn row_id(header: &TableHeader<'_>, change: &Change<'_>) -> RowId {
+    (header.name.to_owned(), change.key(header))
+}
+
+/// Returns the ids of the first side's updated rows, by table, if the second side changes them,
+/// refers to them, or takes away their new parent.
 pub fn find(
-    own: &Spool,
-    other: &Spool,
-    snapshot: &Snapshot,
-    schema: &Schema,
+    (own, snapshot, schema): Side<'_>,
+    (other, its_snapshot, its_schema): Side<'_>,
 ) -> Result<BTreeMap<String, BTreeSet<i64>>> {
     let has_ids = |name: &&str| {
         schema.table(name).is_some_and(|table| table.kind == TableKind::Ordinary && table.rowid_alias.is_some())
@@ -29,35 +35,40 @@ pub fn find(
     if tables.is_empty() || other.rows() == 0 {
         return Ok(shared);
     }
-    let updated_id = |header: &TableHeader<'_>, change: &Change<'_>| {
-        (change.op == Op::Update && tables.contains(header.name)).then(|| integer_key(header, change)).flatten()
-    };
-    let (mut filter, mut used, keys) =
-        (KeyFilter::with_capacity(own.rows()), shared.clone(), ReusedKeys::new(snapshot, schema)?);
+    let (own_keys, other_keys) = (ReusedKeys::new(snapshot, schema)?, ReusedKeys::new(its_snapshot, its_schema)?);
+    let (mut filter, mut changed, mut referenced) =
+        (KeyFilter::with_capacity(own.rows()), HashMap::new(), HashSet::new());
     own.for_each(&mut |header, change| {
-        if let Some(id) = updated_id(&header, &change) {
-            filter.insert(&(header.name, id));
+        if change.op != Op::Insert {
+            for row in own_keys.parents(&header, &change).chain([row_id(&header, &change)]) {
+                filter.insert(&row);
+            }
         }
     })?;
     other.for_each(&mut |header, change| {
-        let mut add = |table: &str, id: Option<i64>| {
-            if let Some(id) = id.filter(|id| filter.may_contain(&(table, *id))) {
-                used.entry(table.to_owned()).or_default().insert(id);
-            }
-        };
-        add(header.name, integer_key(&header, &change));
-        for (table, key) in keys.parents(&header, &change) {
-            add(&table, Record::parse(&key, 1).ok().and_then(|key| key.values().next()??.as_integer()));
+        changed.extend(Some((row_id(&header, &change), change.op)).filter(|(row, _)| filter.may_contain(row)));
+        referenced.extend(other_keys.parents(&header, &change).filter(|row| filter.may_contain(row)));
+    })?;
+    if changed.is_empty() && referenced.is_empty() {
+        return Ok(shared);
+    }
+    // A policy may restore a deleted row, with its references.
+    own.for_each(&mut |header, change| {
+        if change.op == Op::Delete && changed.get(&row_id(&header, &change)) == Some(&Op::Update) {
+            referenced.extend(own_keys.parents(&header, &Change { new: change.old, ..change }));
         }
     })?;
-    if !used.is_empty() {
-        own.for_each(&mut |header, change| {
-            if let Some(id) =
-                updated_id(&header, &change).filter(|id| used.get(header.name).is_some_and(|ids| ids.contains(id)))
-            {
-                shared.entry(header.name.to_owned()).or_default().insert(id);
-            }
-        })?;
-    }
+    own.for_each(&mut |header, change| {
+        let (row, is_lost) =
+            (row_id(&header, &change), |parent| changed.get(&parent).is_some_and(|op| *op != Op::Update));
+        if change.op == Op::Update
+            && tables.contains(header.name)
+            && (changed.contains_key(&row)
+                || referenced.contains(&row)
+                || own_keys.parents(&header, &change).any(is_lost))
+        {
+            shared.entry(row.0).or_default().extend(integer_key(&header, &change));
+        }
+    })?;
     Ok(shared)
 }

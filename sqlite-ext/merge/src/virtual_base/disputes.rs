@@ -1,7 +1,7 @@
 //! Handles the values about which merge bases conflict. Each side has resolved those conflicts on
 //! its own, so such a value is a conflict again unless both sides have it alike.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use maniac_changeset::{Change, Op, TableHeader, Target};
 use maniac_history::{columns, row, schema_of, sql_literal};
@@ -17,11 +17,34 @@ use crate::planner::changes;
 
 const REASON: &str = "the merge bases conflict about this row, and the branches disagree about it";
 
+/// The tables and the JSON keys under which the bases have inserted different rows.
+pub type Collisions = HashSet<(String, String)>;
+
 /// The disputed columns by table and key. `None` stands for the existence of the row.
 pub struct Disputes(HashMap<(String, Vec<u8>), Option<Vec<String>>>);
 
 fn written<'n>(names: &'n [String], change: &Change<'_>) -> impl Iterator<Item = (&'n String, String)> {
     change.new.into_iter().flat_map(defined).map(|(n, value)| (&names[n], sql_literal(&value)))
+}
+
+/// Runs statements on a draft, and also returns the labels of those that SQLite has rejected.
+fn edited(
+    snapshot: &Snapshot,
+    statements: impl IntoIterator<Item = (String, String)>,
+) -> Result<(Snapshot, BTreeSet<String>)> {
+    let mut failed = BTreeSet::new();
+    let draft = edit_draft(snapshot, |db| {
+        let _guard = SettingsGuard::new(db)?;
+        db.pragma_update(None, "ignore_check_constraints", true)?;
+        for (label, sql) in statements {
+            match db.execute_batch(&sql) {
+                Err(error) if is_constraint(&error) || is_refusal(&error) => drop(failed.insert(label)),
+                done => done?,
+            }
+        }
+        Result::Ok(())
+    })?;
+    Ok((draft, failed))
 }
 
 impl Disputes {
@@ -42,6 +65,22 @@ impl Disputes {
         Ok((!is_unknown).then_some(Disputes(rows)))
     }
 
+    /// Moves to the base the rows that only the rival has. They stay disputed, and can be followed
+    /// to the ids that they have on the sides.
+    pub fn gather_rows(&self, base: &Snapshot, rival: &Snapshot) -> Result<[Snapshot; 2]> {
+        let (schema, mut moves) = (schema_of(rival)?, Vec::new());
+        changes(base, rival)?.0.for_each(&mut |header, insert| {
+            if insert.op == Op::Insert {
+                let delete = Change { op: Op::Delete, old: insert.new, new: None, ..insert };
+                let [delete, insert] = [delete, insert].map(|change| self.statement([&schema; 2], &header, &change));
+                moves.extend(delete.zip(insert));
+            }
+        })?;
+        let (base, failed) = edited(base, moves.clone())?;
+        let deletes = moves.into_iter().filter(|(delete, _)| !failed.contains(delete));
+        Ok([base, edited(rival, deletes.map(|(delete, insert)| (insert, delete)))?.0])
+    }
+
     /// Returns the disputed values that a change writes, or `None` if it touches nothing disputed.
     fn values<'n>(
         &self,
@@ -60,14 +99,20 @@ impl Disputes {
     pub fn settle(
         &self,
         base: &Snapshot,
+        collisions: &Collisions,
         [ours, theirs]: [&Snapshot; 2],
         policy: Policy,
     ) -> Result<(Snapshot, Vec<Conflict>)> {
-        let (schema, mut conflicts) = (schema_of(theirs)?, Vec::new());
+        let (schema, mut conflicts, mut removals) = (schema_of(theirs)?, Vec::new(), Vec::new());
         changes(ours, theirs)?.0.for_each(&mut |header, change| {
             let names = columns(&schema, &header);
             if self.values(&names, &header, &change).is_some() {
                 let mut row = row(header.name, &names, &header, &change);
+                if change.op == Op::Update && collisions.contains(&(row.table.clone(), row.key.clone())) {
+                    // The sides may have chosen different rows. Without a base row, those collide again.
+                    let sql = self.statement([&schema; 2], &header, &Change { op: Op::Delete, new: None, ..change });
+                    return removals.extend(sql.map(|sql| (Op::Delete, row.table, sql)));
+                }
                 let current = row.old.take();
                 conflicts
                     .push(Conflict { reason: Some(REASON.into()), ..Conflict::of_change(Kind::Both, row, current) });
@@ -80,20 +125,9 @@ impl Disputes {
             statements.extend(sql.map(|sql| (change.op, header.name.to_owned(), sql)));
         })?;
         statements.sort_by_key(|(op, ..)| (*op != Op::Delete, *op == Op::Insert));
-        let base = edit_draft(base, |db| {
-            let _guard = SettingsGuard::new(db)?;
-            db.pragma_update(None, "ignore_check_constraints", true)?;
-            for (_, table, sql) in statements {
-                match db.execute_batch(&sql) {
-                    Err(error) if is_constraint(&error) || is_refusal(&error) => {
-                        let reason = "the merge bases conflict about its rows (check the result with maniac_diff)";
-                        conflicts.push(Conflict::of_object("table", &table, reason, policy));
-                    }
-                    done => done?,
-                }
-            }
-            Result::Ok(())
-        })?;
+        let (base, failed) = edited(base, statements.into_iter().chain(removals).map(|(_, table, sql)| (table, sql)))?;
+        let reason = "the merge bases conflict about its rows (check the result with maniac_diff)";
+        conflicts.extend(failed.iter().map(|table| Conflict::of_object("table", table, reason, policy)));
         Ok((base, conflicts))
     }
 

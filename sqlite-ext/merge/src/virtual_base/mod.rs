@@ -9,10 +9,11 @@ pub mod disputes;
 use std::collections::HashMap;
 
 use maniac_base::{Kind, Version};
+use maniac_changeset::Op;
 use maniac_store::{MAX_BASE_DEPTH, MergeBases, Snapshot, StoreError};
 
-use self::disputes::Disputes;
-use crate::conflict::Policy;
+use self::disputes::{Collisions, Disputes};
+use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
 use crate::identity::trace::Node;
 
@@ -22,16 +23,17 @@ pub struct Base {
     pub node: Node,
     /// The result under the other policy, if the bases conflict.
     pub rival: Option<Node>,
+    pub collisions: Collisions,
 }
 
 impl Base {
     pub fn stored(snapshot: &Snapshot) -> Base {
-        Base { node: Node::stored(snapshot), rival: None }
+        Base { node: Node::stored(snapshot), rival: None, collisions: Collisions::new() }
     }
 }
 
-/// Merges two nodes into a draft, and also returns true if they had conflicts.
-pub type MergeDrafts<'m> = &'m dyn Fn(&Base, [&Node; 2], Policy) -> Result<(Node, bool)>;
+/// Merges two nodes into a draft, and also returns their conflicts.
+pub type MergeDrafts<'m> = &'m dyn Fn(&Base, [&Node; 2], Policy) -> Result<(Node, Vec<Conflict>)>;
 
 /// Returns the one base for a merge. Returns `None` if a needed version is pruned, or if the bases
 /// cannot be merged without the user or without the application's functions.
@@ -68,15 +70,16 @@ impl Builder<'_> {
                 below => below?,
             };
             let (Some(below), next) = (self.build(&below, depth + 1)?, Node::stored(next)) else { return Ok(None) };
-            let (node, has_conflicts) = (self.merge)(&below, [&merged.node, &next], Policy::Ours)?;
-            let rival = merged.rival.or(has_conflicts.then_some(merged.node));
+            let (node, conflicts) = (self.merge)(&below, [&merged.node, &next], Policy::Ours)?;
+            let rival = merged.rival.or((!conflicts.is_empty()).then_some(merged.node));
             let rival = rival.map(|rival| (self.merge)(&below, [&rival, &next], Policy::Theirs)).transpose()?;
-            merged = Base { node, rival: rival.map(|(rival, _)| rival) };
+            let inserts = conflicts.into_iter().filter(|conflict| conflict.op == Some(Op::Insert));
+            let collisions = inserts.map(|conflict| (conflict.table, conflict.key)).chain(merged.collisions).collect();
+            merged = Base { node, rival: rival.map(|(rival, _)| rival), collisions };
         }
-        if let Some(rival) = &merged.rival
-            && Disputes::between(&merged.node.snapshot, &rival.snapshot)?.is_none()
-        {
-            return Ok(None);
+        if let Some(Node { snapshot: rival, .. }) = &mut merged.rival {
+            let Some(disputes) = Disputes::between(&merged.node.snapshot, rival)? else { return Ok(None) };
+            [merged.node.snapshot, *rival] = disputes.gather_rows(&merged.node.snapshot, rival)?;
         }
         self.built.insert(versions, merged.clone());
         Ok(Some(merged))
