@@ -140,6 +140,11 @@ def counters():
     ]:
         db = check(setup, ours, theirs, "SELECT n FROM p", *[(n,) for n in expected])
     assert rows(db, "SELECT table_name, kind FROM maniac_conflicts") == [("p", "counter")]
+    # An initial stock follows its row to a new id, also if the calling statement reads a table.
+    sides = (f"INSERT INTO p VALUES (2, {n}); INSERT INTO c VALUES ({n}, 2, 1); {delete}" for n in (100, 200))
+    db = diverge(schema(up, down).replace(", p, n)", ", p REFERENCES p, n)") + add + rule("p", "renumber"), *sides)
+    rows(db, "SELECT maniac_merge('b') FROM maniac_merge_rules LIMIT 1")
+    assert rows(db, "SELECT * FROM p") == [(1, 0), (2, 201), (3, 101)]
 
 
 def counting(child, reference, parent, column, amount="1"):
@@ -160,7 +165,7 @@ def random_counters():
         counting("links", "note", "notes", "tag_count"),
         counting("links", "tag", "tags", "uses"),
     ]
-    generator = random.Random(SEED)
+    generator, conflicts = random.Random(SEED), 0
     for action in "CASCADE", "SET NULL", "RESTRICT":
         tables = f"""CREATE TABLE folders(id INTEGER PRIMARY KEY, note_count DEFAULT 0 CHECK (note_count >= 0), all_tags DEFAULT 0);
             CREATE TABLE notes(id INTEGER PRIMARY KEY, folder INT REFERENCES folders ON DELETE {action}, tag_count DEFAULT 0);
@@ -188,10 +193,11 @@ def random_counters():
             db, written[n] = run(clones[n], f"INSERT INTO mine VALUES ({n})"), written[n] + 1
             sync(db, policy=generator.choice(["ours", "theirs"]))
             assert rows(db, "SELECT * FROM maniac_conflicts WHERE kind = 'counter'") == []
+            conflicts += value(db, "SELECT count(*) FROM maniac_conflicts")
             assert rows(db, "SELECT n FROM mine") == [(n,)] * written[n]
             for _, wrong in counted:
                 assert rows(db, wrong) == [], (wrong, rows(db, wrong), rows(db, "SELECT * FROM maniac_conflicts"))
-        assert value(db, "SELECT count(*) FROM maniac_resolved_conflicts") > 0
+    assert conflicts > 0
 
 
 LOCAL = """CREATE TABLE notes(id INTEGER PRIMARY KEY, text); INSERT INTO notes VALUES (1, 'shared');

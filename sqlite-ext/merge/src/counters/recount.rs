@@ -9,7 +9,7 @@ use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{ForeignKey, base_value, is_constraint, is_refusal, sql_value};
 use maniac_store::Snapshot;
 use rusqlite::types::ToSqlOutput;
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::{Connection, ErrorCode, params_from_iter};
 
 use super::counter::{Counter, Method};
 use super::tally::{Count, Tally, is_same};
@@ -115,7 +115,8 @@ impl Recounter<'_> {
     fn recount(&self, recount: &Recount, conflicts: &mut Vec<Conflict>) -> Result<bool> {
         let counter = &recount.counter;
         let columns = format!("{}, stored, recomputed, state", counter.key_aliases());
-        self.db.execute_batch(&format!("CREATE TEMP TABLE maniac_counts({columns})"))?;
+        let counts = counts_table(counter);
+        self.db.execute_batch(&format!("CREATE TABLE IF NOT EXISTS {counts}({columns})"))?;
         let mut is_read = [false; 3];
         if self.load(self.db, counter, MERGED)? {
             for (state, side) in recount.sides.iter().enumerate() {
@@ -134,15 +135,21 @@ impl Recounter<'_> {
                 "its triggers cannot be repeated",
             ));
         }
-        self.db.execute_batch("DROP TABLE temp.maniac_counts")?;
-        Ok(has_changed)
+        match self.db.execute_batch(&format!("DELETE FROM {counts}; DROP TABLE {counts}")) {
+            // SQLite drops no table while the calling statement reads one.
+            Err(error) if error.sqlite_error_code() != Some(ErrorCode::DatabaseLocked) => Err(error.into()),
+            _ => Ok(has_changed),
+        }
     }
 
     /// Copies the counts of one state. Returns false if there is no query, or SQLite refuses it.
     fn load(&self, from: &Connection, counter: &Counter, state: usize) -> rusqlite::Result<bool> {
         let (Some(sql), width) = (counter.query(), counter.key.len() + 2) else { return Ok(false) };
-        let mut insert =
-            self.db.prepare(&format!("INSERT INTO temp.maniac_counts VALUES ({}{state})", "?, ".repeat(width)))?;
+        let mut insert = self.db.prepare(&format!(
+            "INSERT INTO {} VALUES ({}{state})",
+            counts_table(counter),
+            "?, ".repeat(width)
+        ))?;
         let mut copy = || {
             let mut query = from.prepare(&sql)?;
             let mut rows = query.query([])?;
@@ -169,8 +176,11 @@ impl Recounter<'_> {
             counter.key_sql(),
             vec!["?"; width].join(", ")
         ))?;
-        let mut query =
-            self.db.prepare(&format!("SELECT * FROM temp.maniac_counts ORDER BY {}, state", counter.key_aliases()))?;
+        let mut query = self.db.prepare(&format!(
+            "SELECT * FROM {} ORDER BY {}, state",
+            counts_table(counter),
+            counter.key_aliases()
+        ))?;
         let (mut rows, mut previous, mut has_changed) = (query.query([])?, Vec::new(), false);
         let mut sides: [Option<Count>; 3] = Default::default();
         while let Some(row) = rows.next()? {
@@ -212,6 +222,11 @@ impl Recounter<'_> {
         );
         Conflict { resolution: self.policy.resolution(), ..Conflict::new(Kind::Counter, table, key, Some(reason)) }
     }
+}
+
+/// Returns the table for the counts of all states. Its columns depend on the length of the key.
+fn counts_table(counter: &Counter) -> String {
+    format!("temp.maniac_counts_{}", counter.key.len())
 }
 
 fn json(names: &[String], values: &[Value<'_>]) -> String {
