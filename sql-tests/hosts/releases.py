@@ -126,6 +126,11 @@ def unexplained_differences():
     a.executescript(EDITS[0] + release(2, CONVERT) + "SELECT maniac_push()")
     b.executescript(release(2, CONVERT + "; INSERT INTO item VALUES ('hidden', 'honey', 1)"))
     fails(lambda: call(b, "pull"), "1 conflict")
+    a, b = devices(SETUP + "CREATE TABLE sale(id TEXT PRIMARY KEY, item REFERENCES item)")
+    count = release(2, "ALTER TABLE item ADD sold; UPDATE item SET sold = (SELECT count(*) FROM sale WHERE item = item.id)")
+    a.executescript(f"INSERT INTO sale VALUES ('first', 'a'); {count} SELECT maniac_push()")
+    b.executescript(f"INSERT INTO sale VALUES ('second', 'a'); {count}")
+    fails(lambda: call(b, "pull"), "1 conflict", "may have computed these values")
 
 
 def pruned_history():
@@ -153,6 +158,40 @@ def rules_across_an_upgrade():
     sync(a, b)
     assert [rows(db, "SELECT * FROM device") for db in (b, clone("c"))] == [[("on the other",)], []]
     assert rows(b, "SELECT id, views, n FROM note JOIN size ON note = id") == [(1, 14, 5), (2, 0, 6), (3, 0, 4), (4, 0, 12)]
+
+
+def automatic_ids():
+    setup = """CREATE TABLE note(id INTEGER PRIMARY KEY, text); CREATE VIRTUAL TABLE search USING fts5(text);
+        CREATE TRIGGER i AFTER INSERT ON note BEGIN INSERT INTO search(rowid, text) VALUES (new.id, new.text); END;
+        CREATE TRIGGER u AFTER UPDATE ON note BEGIN UPDATE search SET text = new.text WHERE rowid = new.id; END;
+        CREATE TRIGGER d AFTER DELETE ON note BEGIN DELETE FROM search WHERE rowid = old.id; END;
+        INSERT INTO note(text) VALUES ('one'), ('two'), ('three'), ('four');"""
+    edits = [
+        "INSERT INTO note(text) VALUES ('five'), ('six'); UPDATE note SET text = 'first' WHERE id = 1;",
+        "INSERT INTO note(text) VALUES ('seven'); DELETE FROM note WHERE id = 2;",
+    ]
+    indexed = "note.text, search.text FROM search LEFT JOIN note ON id = search.rowid"
+    upgrades = [
+        ("ALTER TABLE note ADD colour", indexed),
+        ("UPDATE note SET text = upper(text)", indexed),
+        ("INSERT INTO note(text) VALUES ('welcome')", indexed),
+        (
+            "CREATE TABLE body(id INTEGER PRIMARY KEY, note REFERENCES note, text); INSERT INTO body SELECT NULL, * FROM note",
+            "body.text, note.text FROM body LEFT JOIN note ON note = note.id",
+        ),
+    ]
+    for (upgrade, query), order in itertools.product(upgrades, [edits, edits[::-1]]):
+        print(upgrade, order)
+        a, b = devices(setup)
+        a.executescript(order[0] + release(2, upgrade) + "SELECT maniac_push()")
+        b.executescript(order[1] + release(2, upgrade))
+        if "body" in upgrade and order is edits:
+            # The id of a body that this clone has deleted belongs to another body here.
+            fails(lambda b=b: call(b, "pull", "renumber"), "the upgrade gave different results")
+            continue
+        call(b, "pull", "renumber")
+        assert_as_plain(b, "".join([setup, *order, upgrade]), query)
+        b.execute("INSERT INTO search(search) VALUES ('integrity-check')")
 
 
 def bookkeeping():

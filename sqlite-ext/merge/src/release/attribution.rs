@@ -1,7 +1,10 @@
 //! Derives the rows of the upgraded base, by attributing each difference to one side's edits.
 
+use std::collections::HashSet;
+
 use maniac_base::Value;
 
+use super::aggregates::{doubtful, is_stale};
 use super::edits::{Action, Edit, Source, Tie};
 use super::generated::{Generated, is_referenced};
 use super::row::{Cell, Row, encoded};
@@ -13,7 +16,7 @@ use crate::error::Result;
 
 pub const UNATTRIBUTED: &str = "the upgrade gave different results, and the edits of neither side alone explain them";
 const STALE: &str =
-    "the upgrade may have computed this row from rows that the other side has edited; a policy keeps it";
+    "the upgrade may have computed these values from rows that the other side has edited; a policy keeps them";
 const CREATED_TWICE: &str = "the upgrade may have created this row under another key on each side; a policy keeps both";
 
 pub struct Attribution<'e> {
@@ -96,7 +99,7 @@ impl<'e> Attribution<'e> {
     fn single(&mut self, key: &[Cell], versions: &Versions<'e>, side: usize, row: &Row) -> Result<Option<Row>> {
         match self.is_in_base(versions, side, row, versions.source()) {
             Some(false) => {
-                if self.is_stale(side, row) {
+                if is_stale(self.table, &self.generated, side, row) {
                     self.report_rows(&self.table.heads(key)?, STALE);
                 }
                 return Ok(None);
@@ -115,16 +118,19 @@ impl<'e> Attribution<'e> {
         if base == *row { self.undecided(key) } else { Ok(Some(base)) }
     }
 
-    /// Returns true if the upgrade of a side's new row may have missed an edit of the other side.
-    fn is_stale(&self, side: usize, row: &Row) -> bool {
-        let own = self.table.related(side, row, Source::Derived);
-        let is_own =
-            |value| own.iter().any(|(edit, _)| edit.action == Action::Insert && edit.row.values.contains(value));
-        let (other, evidence) = (self.table.related(1 - side, row, Source::Derived), self.table.evidence);
-        let mut replaced = other.iter().flat_map(|(edit, _)| edit.updates()).map(|(_, old, _)| old);
-        evidence.sides[side].has_written(&row.layout.table)
-            && (replaced.any(|old| !old.is_null() && row.values.contains(old) && !is_own(old))
-                || !self.generated.joined.is_empty() && !other.is_empty())
+    /// Lists the values that may be aggregates of both sides' edits, unless their rows are listed.
+    pub fn report_aggregates(&mut self) -> Result<()> {
+        let own = self.conflicts.iter().filter(|conflict| conflict.table == self.table.layout.table);
+        let mut listed: HashSet<_> = own.map(|conflict| conflict.key.clone()).collect();
+        for (key, columns) in doubtful(self.table, &self.generated)? {
+            let heads = self.table.heads(&key)?;
+            if let [Some(row), Some(_)] = &heads
+                && listed.insert(row.json(row.layout.key.iter().copied()))
+            {
+                self.report(&heads, &columns, STALE);
+            }
+        }
+        Ok(())
     }
 
     /// Returns true if the other side's edits have removed a row, and false if this side's edits

@@ -71,6 +71,10 @@ impl Builder<'_> {
         let edited = sides[OURS].edits.all.iter().map(|edit| (edit.row.layout.table.clone(), edit.row.layout.null_key));
         let (mut names, mut stale_indexes) = (targets(&evidence.differences), BTreeSet::new());
         names.extend(edited);
+        let converted = sides[OURS].converted.keys().filter_map(|(name, _)| schema.table(name));
+        names.extend(
+            converted.filter(|table| table.kind == TableKind::Ordinary).map(|table| (table.name.clone(), false)),
+        );
         let their_schema = schema_of(&sides[THEIRS].snapshot)?;
         for (name, null_key) in names.into_iter().filter(|(name, _)| their_schema.table(name).is_some()) {
             let target = Target { table: &name, null_key };
@@ -167,6 +171,7 @@ impl Builder<'_> {
             displaced.extend(rows);
             Ok(())
         })?;
+        attribution.report_aggregates()?;
         displaced.into_iter().zip(1..).try_for_each(|(mut row, n)| {
             row.values[0] = maniac_base::Value::Integer(-n);
             row.insert(db).map(drop)

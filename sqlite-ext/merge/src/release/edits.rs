@@ -67,9 +67,9 @@ impl Edit {
         Ok(())
     }
 
-    /// Returns true if the edited row belongs to each row that the key of `row` names.
-    fn belongs_to(&self, Row { layout, values }: &Row) -> bool {
-        layout.key.iter().all(|n| {
+    /// Returns true if the edited row belongs to a row that the key of `row` names.
+    pub fn belongs_to(&self, Row { layout, values }: &Row) -> bool {
+        layout.key.iter().any(|n| {
             let owner = layout.parents[*n].as_ref().unwrap_or(&layout.table);
             self.ancestors.iter().any(|(table, key)| table.eq_ignore_ascii_case(owner) && *key == values[*n])
         })
@@ -168,6 +168,13 @@ impl Edits {
         self.by_value.contains_key(&hash(value))
     }
 
+    /// Returns true if an edit has replaced or deleted this text.
+    pub fn has_removed(&self, value: &Cell) -> bool {
+        let mut edits = self.by_value.get(&hash(value)).into_iter().flatten().map(|n| &self.all[*n]);
+        value.bytes() > 0
+            && edits.any(|edit| edit.action == Action::Delete || edit.updates().any(|(_, old, _)| old == value))
+    }
+
     /// Returns the edits of the rows with this key in any table, oldest first.
     pub fn with_key(&self, key: &[Cell]) -> impl Iterator<Item = &Edit> + use<'_> {
         self.by_key.get(&encoded(key)).into_iter().flatten().map(|n| &self.all[*n])
@@ -192,7 +199,13 @@ impl Edits {
         let edits = candidates.into_iter().map(|n| &self.all[*n]);
         edits
             .filter_map(|edit| {
-                Some((edit, edit.rows().filter_map(tie).max().or(edit.belongs_to(row).then_some(Tie::Loose))?))
+                Some((
+                    edit,
+                    edit.rows()
+                        .filter_map(tie)
+                        .max()
+                        .or((edit.row.layout.table != row.layout.table && edit.belongs_to(row)).then_some(Tie::Loose))?,
+                ))
             })
             .collect()
     }

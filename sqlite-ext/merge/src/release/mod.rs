@@ -10,6 +10,7 @@
 //! The log has no statements, so the upgrade cannot be run on the base. Its result is derived from
 //! the two upgraded states (●) and the edits before them. See docs/design/126-releases.md.
 
+mod aggregates;
 mod attribution;
 mod base;
 mod edits;

@@ -15,6 +15,7 @@ use super::row::Cell;
 use super::timeline::{Period, Phase, Timeline};
 use crate::error::Result;
 use crate::planner::changes;
+use crate::spool::Spool;
 
 pub const OURS: usize = 0;
 pub const THEIRS: usize = 1;
@@ -35,6 +36,8 @@ pub struct Side {
     pub refilled: HashMap<String, u64>,
     /// By table and column, the number of rows that the last upgrade of it has updated.
     pub converted: HashMap<(String, String), u64>,
+    /// The row changes of each upgrade.
+    pub upgrades: Vec<Spool>,
     times: Vec<RangeInclusive<i64>>,
 }
 
@@ -50,6 +53,7 @@ impl Side {
             is_mixed: periods.iter().any(|period| period.phase == Phase::Mixed),
             refilled: HashMap::new(),
             converted: HashMap::new(),
+            upgrades: Vec::new(),
             times: Vec::new(),
         };
         periods.iter().try_for_each(|period| match period.phase {
@@ -62,7 +66,8 @@ impl Side {
     fn add_upgrade(&mut self, Period { from, to, seconds, .. }: &Period) -> Result<()> {
         self.times.extend(seconds.iter().map(|seconds| seconds.start() - CLOCK_SLACK_SECONDS..=seconds.end() + 1));
         let (schema, mut counts) = (schema_of(to)?, HashMap::<_, u64>::new());
-        changes(from, to)?.0.for_each(&mut |header, change| {
+        let (rows, _) = changes(from, to)?;
+        rows.for_each(&mut |header, change| {
             let table = Target::of(&header).table.to_owned();
             let Some(new) = change.new.filter(|_| change.op == Op::Update) else {
                 *self.refilled.entry(table).or_default() += u64::from(change.op == Op::Insert);
@@ -72,6 +77,7 @@ impl Side {
             written.for_each(|(column, _)| *counts.entry((table.clone(), column)).or_default() += 1);
         })?;
         self.converted.extend(counts);
+        self.upgrades.push(rows);
         Ok(())
     }
 

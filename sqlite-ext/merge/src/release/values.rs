@@ -61,7 +61,10 @@ impl SharedRow<'_> {
                 .find(|side| self.converts_alone(*side, name) && evidence.sides[1 - side].edits.all.is_empty())?,
             _ => return None,
         };
-        Some(values[1 - changed].clone())
+        // The upgrade may have looked the value up in a row that the other side has changed.
+        let is_edit = self.versions.edits[changed].iter().any(|edit| edit.row.values.contains(values[changed]));
+        let is_stale = !is_generated && !is_edit && evidence.sides[1 - changed].edits.has_removed(values[changed]);
+        (!is_stale).then(|| values[1 - changed].clone())
     }
 
     /// Returns the value before all edits, if neither upgrade has changed the column in this row.
