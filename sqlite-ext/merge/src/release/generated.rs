@@ -133,7 +133,10 @@ impl Generated {
                         .iter()
                         .any(|(edit, tie)| edit.action == action && *tie == Tie::Copy && edit.row.key() == key)
                 };
-                if is_old || !is_mixed && (versions.has(side, &Action::Insert) || is_copy_of(side, Action::Insert)) {
+                if is_old
+                    || is_edited_key(table, &key[0], &versions)
+                    || !is_mixed && (versions.has(side, &Action::Insert) || is_copy_of(side, Action::Insert))
+                {
                     continue;
                 }
                 let content = maniac_base::checksum(&self.content(row));
@@ -148,6 +151,16 @@ impl Generated {
             Ok(())
         })
     }
+}
+
+/// Returns true if the upgrade has taken a key from an edited row, and has not generated it.
+fn is_edited_key(table: &Comparison<'_>, key: &Cell, versions: &Versions<'_>) -> bool {
+    if table.layout.is_keyless() || versions.edits.iter().any(|edits| !edits.is_empty()) {
+        return false;
+    }
+    let mut updates = table.causes(versions).into_iter().flatten().flat_map(|edit| edit.updates());
+    updates.any(|(_, old, new)| old == key || new == key)
+        || key.bytes() > 0 && table.evidence.sides.iter().any(|side| side.edits.has_value(key))
 }
 
 /// Returns true if the difference at a key matches an edit of a row with the same key.
