@@ -75,7 +75,8 @@ class Editor:
 
 
 def count_orphans(db, sql):
-    return len(rows(db, "PRAGMA foreign_key_check")) if sql.startswith("DELETE") else 0
+    table = "" if sql.startswith("DELETE") else "({})".format(re.search('"[^"]*"', sql)[0])
+    return len(rows(db, f"PRAGMA foreign_key_check{table}"))
 
 
 def attempt(databases, sql, parameters):
