@@ -74,8 +74,8 @@ class DuckDB:
         except AssertionError:
             raise AssertionError((sql, last, expected, self("FROM maniac_tenants() WHERE error NOT NULL"))) from None
 
-    def count(self, kind):
-        return len(os.listdir(f"/proc/{self.process.pid}/{kind}"))
+    def threads(self):
+        return subprocess.getoutput(f"cat /proc/{self.process.pid}/task/*/comm 2>/dev/null").splitlines()
 
     def open_paths(self):
         paths = []
@@ -291,7 +291,8 @@ def many(suffix, count):
     db = DuckDB("ATTACH ':memory:' AS memory", open_files=600)
     db(f"CALL maniac_attach_all('tenants/*{suffix}', database := 'memory', combine := true)")
     assert db("SELECT count(*) FROM maniac_tenants() WHERE error IS NULL") == [(count,)]
-    assert db.count("task") < (56 if suffix == ".db" else 16) + os.cpu_count()
+    threads = db.threads()
+    assert len(threads) < (56 if suffix == ".db" else 16) + os.cpu_count(), sorted(threads)
     eventually(lambda: not any("tenants/000" in path and ".maniac" in path for path in db.open_paths()))
     for path in paths:
         write(path, "UPDATE orders SET amount = 20")

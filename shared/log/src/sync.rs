@@ -1,5 +1,6 @@
 //! Group commit, and the background flush for commits that do not wait for an fsync.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -35,8 +36,7 @@ pub struct Syncer {
 struct SyncState {
     /// A thread of this process is syncing, or has stopped syncs.
     running: bool,
-    /// A background flush is scheduled.
-    flusher: bool,
+    scheduled_flush: Option<ScheduledFlush>,
     /// The log is suspended, so `HEAD` must not be accessed.
     is_suspended: bool,
 }
@@ -63,9 +63,11 @@ impl Syncer {
         }
     }
 
-    /// Disables or enables `flush`.
+    /// Disables or enables `flush`. The caller flushes before it suspends the log.
     pub fn set_suspended(&self, is_suspended: bool) {
-        self.state.lock().is_suspended = is_suspended;
+        let mut state = self.state.lock();
+        state.is_suspended = is_suspended;
+        state.scheduled_flush.take_if(|_| is_suspended);
     }
 
     /// Returns the segment that entries are appended to, opened for writing.
@@ -216,13 +218,8 @@ impl Syncer {
     /// Schedules a background flush, unless one is already scheduled.
     pub fn sync_soon(self: &Arc<Self>) -> Result<(), LogError> {
         let mut state = self.state.lock();
-        if !state.flusher {
-            let (syncer, disk) = (Arc::downgrade(self), self.files.disk().clone());
-            self.files
-                .disk()
-                .spawn("maniac-flush", Box::new(move || flush_later(&*disk, &syncer)))
-                .map_err(LogError::io(self.files.path(), "start the flusher"))?;
-            state.flusher = true;
+        if state.scheduled_flush.is_none() {
+            state.scheduled_flush = Some(ScheduledFlush::start(self)?);
         }
         Ok(())
     }
@@ -252,11 +249,42 @@ impl Drop for SyncsStopped<'_> {
     }
 }
 
-/// Flushes once and exits, so that an idle log needs no thread.
-fn flush_later(disk: &dyn Disk, syncer: &Weak<Syncer>) {
-    disk.sleep(FLUSH_INTERVAL);
-    let Some(syncer) = syncer.upgrade() else { return };
-    // Later commits must schedule another flush, because this one may miss them.
-    syncer.state.lock().flusher = false;
-    syncer.flush();
+/// A thread that flushes once and exits, so that an idle log needs no thread. Dropping this value
+/// cancels the flush, so that the thread does not outlive a closed log.
+struct ScheduledFlush {
+    disk: Arc<dyn Disk>,
+    /// Becomes 1 at the cancellation. It guards no other memory.
+    cancelled: Arc<AtomicU32>,
+}
+
+impl ScheduledFlush {
+    fn start(syncer: &Arc<Syncer>) -> Result<ScheduledFlush, LogError> {
+        let flush = ScheduledFlush { disk: syncer.files.disk().clone(), cancelled: Arc::default() };
+        let (disk, cancelled, weak) = (flush.disk.clone(), flush.cancelled.clone(), Arc::downgrade(syncer));
+        let run = Box::new(move || flush_later(&*disk, &cancelled, &weak));
+        flush.disk.spawn("maniac-flush", run).map_err(LogError::io(syncer.files.path(), "start the flusher"))?;
+        Ok(flush)
+    }
+}
+
+impl Drop for ScheduledFlush {
+    fn drop(&mut self) {
+        self.cancelled.store(1, Ordering::Relaxed);
+        // A simulated disk starts no thread.
+        if Arc::strong_count(&self.cancelled) > 1 {
+            self.disk.wake(&self.cancelled, 1);
+        }
+    }
+}
+
+fn flush_later(disk: &dyn Disk, cancelled: &AtomicU32, syncer: &Weak<Syncer>) {
+    // A spurious wakeup only makes the flush earlier.
+    disk.wait(cancelled, 0, FLUSH_INTERVAL);
+    if cancelled.load(Ordering::Relaxed) == 0
+        && let Some(syncer) = syncer.upgrade()
+    {
+        // Later commits must schedule another flush, because this one may miss them.
+        syncer.state.lock().scheduled_flush = None;
+        syncer.flush();
+    }
 }
