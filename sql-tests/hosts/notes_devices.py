@@ -205,7 +205,9 @@ def check_result(simulation, devices):
         assert device.content() == content and device.release() == len(UPGRADES)
         assert value(device.db, "PRAGMA integrity_check") == "ok"
         assert_sound(device.db)
-    assert value(db, "SELECT count(*) - count(DISTINCT name) FROM notes") == 0
+    # Where SQLite reuses ids, two devices that keep a deleted note each keep their own copy.
+    copies = words(rows(db, "SELECT name FROM notes GROUP BY name HAVING count(*) > 1"))
+    assert copies <= (simulation.deleted & words(conflicts) if simulation.key == KEYS[2] else set()), copies
     for rowid, name, text, views in rows(db, "SELECT rowid, name, title || body, views FROM notes"):
         # A note that was deleted and then restored by a policy lacks the views of the deleting device.
         assert views == simulation.views[name] or name in simulation.deleted, (name, views, simulation.views[name])
@@ -235,14 +237,23 @@ def simulate(simulation):
     return conflicts
 
 
-def simulation():
-    for seed in range(SEED, SEED + int(os.environ.get("MANIAC_CASES", len(KEYS) * SCALE))):
+def run_seeds(seeds):
+    for seed in seeds:
         print("seed", seed, end=" ", flush=True)
         os.mkdir(str(seed))
         os.chdir(str(seed))
         print(dict(simulate(Simulation(seed))))
         os.chdir("..")
         shutil.rmtree(str(seed))
+
+
+def simulation():
+    run_seeds(range(SEED, SEED + int(os.environ.get("MANIAC_CASES", len(KEYS) * SCALE))))
+
+
+def regressions():
+    """Two devices keep a deleted note (15). An upgrade meets an index by hidden rowids (19)."""
+    run_seeds([15, 19])
 
 
 run_case(globals())

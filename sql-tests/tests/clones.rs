@@ -49,7 +49,7 @@ fn a_snapshot_bounds_the_cost_of_a_clone() {
 
 #[test]
 fn devices_of_a_notes_application_converge() {
-    run_cases("notes_devices.py", &["simulation"]);
+    run_cases("notes_devices.py", &["simulation", "regressions"]);
 }
 
 #[test]

@@ -88,9 +88,6 @@ impl Check<'_> {
         if table.rowid_alias.is_some_and(|id| !is_reference(id)) {
             let remedy = format!("Use UUIDs or, if only foreign keys hold the ids, run {renumber}.");
             self.warn(&table.name, "Two clones give their new rows the same id.", &remedy);
-        } else if table.key.is_empty() {
-            let remedy = format!("Add a primary key, or run {renumber}.");
-            self.warn(&table.name, "Equal new rows of two clones can count as one.", &remedy);
         }
     }
 

@@ -16,8 +16,8 @@ use maniac_store::Snapshot;
 use rusqlite::Connection;
 
 use super::ids::{NewIds, RowsById, changed_ids, tables_with_ids};
-use super::ledger::{self, Ledger, merge_event};
-use super::trace::{Ids, Node, Tracer};
+use super::ledger::{self, Ledger, keep_event, merge_event};
+use super::trace::{Ids, Node, Tracer, is_origin};
 use crate::error::{MergeError, Result};
 use crate::planner::{Renumbered, changes};
 use crate::spool::Spool;
@@ -35,6 +35,9 @@ pub struct Alignment {
     /// The ids that a side has freed, and that the other side uses. They are recorded, so that the
     /// deletion of their rows is known without the log.
     freed: [Vec<(String, i64)>; 2],
+    /// The rows that the origin has deleted from tables with AUTOINCREMENT. If the pull keeps one,
+    /// other clones must learn that it is no new row.
+    deleted: Vec<(String, Vec<i64>)>,
 }
 
 /// The versions of a merge.
@@ -108,6 +111,13 @@ impl Aligner<'_> {
             }
             suspects.extend(updated.into_iter().chain(tracer.changed_ids(self.base, self.sides[side])?));
         }
+        let source = &rows[THEIRS].snapshot;
+        if is_origin(source, source.branch()) && base.counter()?.is_some() {
+            let deleted = BTreeSet::from_iter(changed_ids(&changes[THEIRS], table, Op::Delete)?);
+            if !deleted.is_empty() {
+                out.deleted.push((table.to_owned(), tracer.never_reused(&base.snapshot, source, &deleted)?));
+            }
+        }
         let mut suspects = Vec::from_iter(suspects.into_iter().map(Some));
         base.retain_present(&mut suspects)?;
         suspects.retain(Option::is_some);
@@ -174,10 +184,18 @@ impl Alignment {
         renumbered: &[Renumbered],
         renamed: &[(String, String)],
     ) -> Result<[Vec<Renumbered>; 2]> {
-        let exists = |Renumbered { table, new, .. }: &Renumbered| {
+        let lookup = |table: &String| {
             let table = renamed.iter().find(|(old, _)| old == table).map_or(table, |(_, new)| new);
-            db.prepare(&format!("SELECT 1 FROM main.{} WHERE _rowid_ = ?", quote_identifier(table)))?.exists([new])
+            db.prepare(&format!("SELECT 1 FROM main.{} WHERE _rowid_ = ?", quote_identifier(table)))
         };
+        for (table, ids) in &self.deleted {
+            let (mut lookup, event) = (lookup(table)?, keep_event(ours.store(), theirs.version()));
+            for &id in ids.iter().filter(|id| !self.base.of(table).contains_key(id)) {
+                if lookup.exists([id])? {
+                    ledger::record(db, &(event.clone(), table.clone(), id), Some(id))?;
+                }
+            }
+        }
         let mut moved = [Vec::new(), Vec::new()];
         for (side, ids) in [self.sides[OURS].clone().with(renumbered), self.sides[THEIRS].clone()].iter().enumerate() {
             let event = merge_event(ours.store(), ours.branch(), theirs.version(), side);
@@ -185,7 +203,7 @@ impl Alignment {
                 ledger::record(db, &(event.clone(), table.clone(), *id), None)?;
             }
             for row in ids.rows() {
-                let new = exists(&row)?.then_some(row.new);
+                let new = lookup(&row.table)?.exists([row.new])?.then_some(row.new);
                 ledger::record(db, &(event.clone(), row.table.clone(), row.old), new)?;
                 moved[side].extend(new.map(|_| row));
             }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maniac_changeset::Op;
-use maniac_history::schema_of;
 use maniac_history::settings::Settings;
 use maniac_sqlite_format::{Database, Schema, Table, TableKind, full_payload};
 use maniac_store::Snapshot;
@@ -89,7 +88,8 @@ pub struct RowsById {
 impl RowsById {
     /// Returns `None` unless the snapshot has the table, with an INTEGER PRIMARY KEY.
     pub fn open(snapshot: &Snapshot, name: &str) -> Result<Option<RowsById>> {
-        let schema = schema_of(snapshot)?;
+        let Some(database) = Database::open(snapshot)? else { return Ok(None) };
+        let schema = Schema::read_part(&database, &[], [name])?;
         let table = tables_with_ids(&schema).find(|table| table.name == name).cloned();
         Ok(table.map(|table| RowsById { snapshot: snapshot.clone(), table }))
     }

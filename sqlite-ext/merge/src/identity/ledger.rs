@@ -31,6 +31,11 @@ pub fn push_event(store: &Store, commit: u64) -> String {
     format!("push/{}/{commit}", name_of(store))
 }
 
+/// Names the pull that keeps rows although this version of the origin has deleted them.
+pub fn keep_event(store: &Store, origin: Version) -> String {
+    format!("keep/{}/{origin}", name_of(store))
+}
+
 /// The event, the table and the old id of a record.
 pub type RecordKey = (String, String, i64);
 
@@ -91,15 +96,20 @@ impl Ledger {
 
     /// Returns the records of pushes that an older ledger lacks.
     pub fn pushes_since(&self, older: &Ledger, table: &str) -> Result<BTreeSet<RecordKey>> {
-        Ok(&self.pushes(table)? - &older.pushes(table)?)
+        Ok(&self.records("push/", table)? - &older.records("push/", table)?)
     }
 
-    fn pushes(&self, table: &str) -> rusqlite::Result<BTreeSet<RecordKey>> {
+    /// Returns the records of kept rows that an older ledger lacks.
+    pub fn kept_since(&self, older: &Ledger, table: &str) -> Result<BTreeSet<RecordKey>> {
+        Ok(&self.records("keep/", table)? - &older.records("keep/", table)?)
+    }
+
+    fn records(&self, prefix: &str, table: &str) -> rusqlite::Result<BTreeSet<RecordKey>> {
+        let sql = format!("SELECT event, old_id FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'");
         let mut keys = Vec::new();
         for db in &self.0 {
-            let mut query =
-                db.prepare(&format!("SELECT event, old_id FROM {TABLE} WHERE table_name = ? AND event > 'push/'"))?;
-            keys.extend(query.query_map([table], |row| Ok((row.get(0)?, table.to_owned(), row.get(1)?)))?);
+            let mut query = db.prepare(&sql)?;
+            keys.extend(query.query_map([table, prefix], |row| Ok((row.get(0)?, table.to_owned(), row.get(1)?)))?);
         }
         keys.into_iter().collect()
     }

@@ -49,6 +49,11 @@ pub struct Tracer<'t> {
     detours: Cell<usize>,
 }
 
+/// Returns true for the branch that has the commits of the origin.
+pub fn is_origin(any: &Snapshot, branch: BranchId) -> bool {
+    any.store().refs().branch(maniac_sync::TRACKING_BRANCH).is_ok_and(|origin| origin.id == branch)
+}
+
 /// A row exists if any path has kept it, as when a policy has undone its deletion.
 fn fill(ids: &mut Ids, other: Ids) {
     ids.iter_mut().zip(other).for_each(|(id, other)| *id = id.or(other));
@@ -153,23 +158,33 @@ impl<'t> Tracer<'t> {
     }
 
     /// Clears the rows that commits have deleted. A row that comes back with the same values, as by
-    /// a revert, is the same row.
+    /// a revert, is the same row. So is one that another clone has kept against its deletion.
     fn through_commits(&self, any: &Snapshot, from: Point, to: Point, mut ids: Ids) -> Result<Ids> {
         let (wanted, mut deleted) = (BTreeSet::from_iter(ids.iter().flatten().copied()), HashMap::new());
+        let mut reused = BTreeSet::new();
         read_log(any, from.0, to, &mut |entry| {
+            let mut kept = None;
             let mut note = |op, id: i64| {
                 let version = if op == Op::Delete { entry.base } else { entry.version };
                 let record = self.rows_at(any, (version, to.1))?.map_or(Ok(None), |rows| rows.record(id))?;
                 match record.map(|record| checksum(&record)) {
                     sum if op == Op::Delete => drop(deleted.entry(id).or_insert(sum)),
                     sum if sum.is_some() && deleted.get(&id) == Some(&sum) => drop(deleted.remove(&id)),
+                    _ if is_origin(any, to.1) && !reused.contains(&id) && deleted.contains_key(&id) => {
+                        let ids = kept.take().map_or_else(|| self.kept_by(any, &entry), Ok)?;
+                        if kept.insert(ids).contains(&id) {
+                            deleted.remove(&id);
+                        } else {
+                            reused.insert(id);
+                        }
+                    }
                     _ => {}
                 }
                 Ok(())
             };
             self.inserts_and_deletes(any, &entry, &wanted)?.into_iter().try_for_each(|(op, id)| note(op, id))
         })?;
-        if any.store().refs().branch(maniac_sync::TRACKING_BRANCH).is_ok_and(|origin| origin.id == to.1)
+        if is_origin(any, to.1)
             && let (Some(older), Some(newer)) = (any.ancestor((from.1, from.0))?, any.ancestor((to.1, to.0))?)
         {
             let reused = Ledger::open(&[&newer])?.pushes_since(&Ledger::open(&[&older])?, self.table)?;
@@ -177,6 +192,29 @@ impl<'t> Tracer<'t> {
         }
         ids.iter_mut().for_each(|slot| *slot = slot.filter(|id| !deleted.contains_key(id)));
         Ok(ids)
+    }
+
+    /// Returns the deleted rows that a commit of the origin has brought back.
+    fn kept_by(&self, any: &Snapshot, entry: &Entry) -> Result<BTreeSet<i64>> {
+        let [older, newer] = [entry.base, entry.version].map(|version| any.ancestor((entry.branch, version)));
+        let Some((older, newer)) = older?.zip(newer?) else { return Ok(BTreeSet::new()) };
+        let kept = Ledger::open(&[&newer])?.kept_since(&Ledger::open(&[&older])?, self.table)?;
+        Ok(kept.into_iter().map(|(.., id)| id).collect())
+    }
+
+    /// Returns those of the deleted rows whose ids no other row of `side` has had since `base`.
+    pub fn never_reused(&self, base: &Snapshot, side: &Snapshot, deleted: &BTreeSet<i64>) -> Result<Vec<i64>> {
+        let mut deletions = BTreeMap::<i64, usize>::new();
+        read_log(side, base.version(), (side.version(), side.branch()), &mut |entry| {
+            let changes = self.inserts_and_deletes(side, &entry, deleted)?;
+            let kept = if changes.is_empty() { BTreeSet::new() } else { self.kept_by(side, &entry)? };
+            for (op, id) in changes {
+                let count = deletions.entry(id).or_default();
+                *count = if op == Op::Delete { *count + 1 } else { count.saturating_sub(kept.contains(&id).into()) };
+            }
+            Ok(())
+        })?;
+        Ok(deletions.into_iter().filter(|(_, count)| *count == 1).map(|(id, _)| id).collect())
     }
 
     fn inserts_and_deletes(&self, any: &Snapshot, entry: &Entry, wanted: &BTreeSet<i64>) -> Result<Vec<(Op, i64)>> {

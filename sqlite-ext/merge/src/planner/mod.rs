@@ -225,6 +225,7 @@ fn plan_from(
         schema::plan(&schemas, &lineages, &decisions, policy, &mut plan);
     }
     let searches = virtual_tables::SearchInputs {
+        is_upgraded,
         schemas: &schemas,
         snapshots: [base, ours, theirs],
         changes: [&our_changes, &their_changes],

@@ -26,6 +26,7 @@ pub fn plan_relocation(
     let (schema, unchanged) = (schema_of(snapshot)?, Spool::default());
     let lineages = lineages(&schema, match_tables(&schema, &schema), match_tables(&schema, &schema));
     let searches = SearchInputs {
+        is_upgraded: false,
         schemas: &Schemas { base: schema.clone(), ours: schema.clone(), theirs: schema.clone() },
         snapshots: [snapshot; 3],
         changes: [&unchanged; 2],

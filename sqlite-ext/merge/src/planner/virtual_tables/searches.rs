@@ -35,6 +35,8 @@ pub struct SearchInputs<'i> {
     pub changes: [&'i Spool; 2],
     pub lineages: &'i [Lineage],
     pub decisions: &'i [Decision],
+    /// True if the base is derived from an upgrade, which does not preserve its hidden rowids.
+    pub is_upgraded: bool,
 }
 
 #[derive(Default)]
@@ -147,11 +149,13 @@ impl SearchInputs<'_> {
                 }
             })?;
         }
-        let versions =
+        let mut versions =
             [0, 1, 2].map(|n| Some(Version { db: definition.versions[n]?.clone(), table: tables[n]?.name.clone() }));
+        let has_local_keys = link.key == ROWID && has_hidden_rowid(merged);
+        versions[0].take_if(|_| self.is_upgraded && has_local_keys);
         let is_altered = decision.make || tables[1].is_none_or(|ours| ours.sql != merged.sql);
         let index = SearchIndex {
-            identity: match link.key == ROWID && has_hidden_rowid(merged) {
+            identity: match has_local_keys {
                 true => merged.key.iter().map(|part| row_columns[part.column].clone()).collect(),
                 false => vec![link.key.clone()],
             },
