@@ -218,6 +218,7 @@ def refusals():
         "UPDATE notes SET score = 1": "trigger",
         "INSERT INTO users(id) VALUES (0)": "10000 rows",
         "DELETE FROM search": "virtual",
+        "CREATE TABLE x AS SELECT DISTINCT score FROM users": "value is NULL",
         "VACUUM": "can only have",
         "ALTER TABLE missing ADD x": "no such table",
         "-- THIS OPERATION CANNOT BE WRITTEN AS SQL": "RunPython",
@@ -263,6 +264,50 @@ def new_foreign_keys_and_statistics():
     assert sorted(rows(db, "SELECT tbl, ifnull(idx, ''), stat FROM sqlite_stat1")) == statistics
 
 
+def removed_parents():
+    """A reference is compared with the affinity and the collation of its parent."""
+    kinds = [("INTEGER", "1", "INT", "1"), ("INTEGER", "1", "", "'1'"), ("INT", "1", "TEXT", "'01'"), ("TEXT", "'1'", "", "1")]
+    kinds += [("TEXT COLLATE NOCASE", "'a'", "TEXT", "'A'")]
+    ways = [("DELETE FROM p", "a", ""), ("UPDATE p SET a = 5", "b, a", "ALTER TABLE p ADD x")]
+    for n, ((parent, key, child, reference), (removal, columns, more)) in enumerate(itertools.product(kinds, ways)):
+        db = open_store(f"s{n}")
+        db.executescript(f"""CREATE TABLE p(a {parent} PRIMARY KEY, b, UNIQUE (b, a)); INSERT INTO p VALUES ({key}, 0), (8, 0);
+            CREATE TABLE old(id, a, b); INSERT INTO old VALUES (7, {reference}, 0), (9, 'an older orphan', 0)""")
+        script = f"""CREATE TABLE c(id PRIMARY KEY, a {child}, b, FOREIGN KEY ({columns}) REFERENCES p({columns}));
+            INSERT INTO c SELECT * FROM old; CREATE INDEX c_key ON c({columns}); {more}"""
+        for statement in "SELECT 1", "DELETE FROM p WHERE a = 8":
+            db.executescript(statement)
+            call(db, "migration_start", "m", script)
+        db.execute(removal)
+        fails(lambda: call(db, "migration_cutover", "m"), "held", '{"id":7} of c', "no row of p")
+        db.execute("DELETE FROM old WHERE id = 7")
+        call(db, "migration_cutover", "m")
+        assert_equals_offline(db, "m", script, f"s{n}")
+
+
+def a_rollback_makes_no_orphans():
+    db = create()
+    db.executescript("CREATE TABLE c(id INTEGER PRIMARY KEY, user REFERENCES users); INSERT INTO c VALUES (1, 2)")
+    without_key = "CREATE TABLE n(id INTEGER PRIMARY KEY, user); INSERT INTO n SELECT * FROM c; DROP TABLE c; ALTER TABLE n RENAME TO c"
+    delete = "DELETE FROM users WHERE id = 2"
+    for script, statement, user in ("DELETE FROM c", delete, 2), ("DROP TABLE c", delete, 2), (without_key, "UPDATE c SET user = 900", 900):
+        call(db, "migration_start", "m", script)
+        call(db, "migration_cutover", "m")
+        db.execute(statement)
+        fails(lambda: call(db, "migration_rollback", "m"), "cannot hold 1")
+        assert rows(db, "SELECT table_name, key FROM maniac_conflicts") == [("c", '{"id":1}')]
+        db.execute("INSERT INTO users(id) VALUES (?)", [user])
+        call(db, "migration_rollback", "m")
+        assert rows(db, "PRAGMA foreign_key_check") == []
+    # An application that does not enforce its keys keeps its own orphans.
+    call(db, "migration_start", "m", "ALTER TABLE c ADD x")
+    call(db, "migration_cutover", "m")
+    db.execute("DELETE FROM users WHERE id = 900")
+    call(db, "migration_rollback", "m")
+    # The connection knows at once that the column is gone.
+    db.execute("ALTER TABLE c ADD x")
+
+
 def lookups_in_large_tables():
     """The changes need several runs, which share parents and produce equal rows without a key."""
     db = create()
@@ -286,7 +331,7 @@ def enforced_foreign_keys():
     db.execute("UPDATE kept SET user = 20")
     call(db, "migration_start", "m", script)
     db.execute("UPDATE users SET score = 0 WHERE id = 20")
-    fails(lambda: call(db, "migration_cutover", "m"), "held", "a row of kept refers to it")
+    fails(lambda: call(db, "migration_cutover", "m"), "held", "of kept is rejected", "no row of users")
     db.execute("DELETE FROM kept")
     call(open_store(), "migration_cutover", "m")
     assert (rows(db, "SELECT * FROM child"), warnings("m")) == ([(21,)], None)

@@ -4,7 +4,9 @@ Each command runs in a child process, on the store or on a plain file for compar
 """
 
 import contextlib
+import fcntl
 import itertools
+import multiprocessing
 import os
 import pathlib
 import shutil
@@ -59,12 +61,12 @@ def retained():
     return [name for (name,) in sql("SELECT name FROM maniac_migrations")]
 
 
-def in_child(command, hook=lambda statement: None):
+def in_child(command, hook=lambda statement: None, output="output"):
     """Returns the exit code and the output. `hook` runs before each statement of the package."""
     sys.stdout.flush()
     if pid := os.fork():
-        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), pathlib.Path("output").read_text()
-    sys.stdout = sys.stderr = open("output", "w", buffering=1)
+        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), pathlib.Path(output).read_text()
+    sys.stdout = sys.stderr = open(output, "w", buffering=1)
     os.dup2(sys.stderr.fileno(), 2)
     engine.query = step.query = lambda db, statement, *values: (hook(statement), draft.query(db, statement, *values))[1]
     try:
@@ -105,6 +107,26 @@ class Tool:
         output = self.run(target, *hook, code=1)
         assert text in output and " OK" not in output, output
         assert not sql("SELECT * FROM maniac_migrations WHERE state != 'Completed'")
+        assert_equals_plain()
+
+    def yields_to_another_command(self, target):
+        """A second command overtakes one that has made its plan, and holds the lock at its cutover."""
+
+        def assert_locked(statement):
+            if "_cutover" in statement:
+                with contextlib.suppress(BlockingIOError):
+                    fcntl.flock(os.open(STORE, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    raise AssertionError("the store is not locked")
+
+        ours, theirs = multiprocessing.Pipe()
+        other = multiprocessing.get_context("fork").Process(
+            target=lambda: (theirs.recv(), theirs.send(in_child(lambda: self.command(STORE, target), assert_locked, "other"))), daemon=True
+        )
+        other.start()
+        output = self.run(target, lambda statement: "database_list" in statement and (ours.send(0), print(ours.recv())), code=1)
+        assert "Another command has migrated" in output and "ran online" in output, output
+        assert retained()[0].endswith(target)
+        self.run(target, path=PLAIN)
         assert_equals_plain()
 
     def survives_kills(self, target):

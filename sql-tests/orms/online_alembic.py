@@ -73,6 +73,7 @@ assert_equals_plain()
 tool.survives_kills("stock")
 tool.migrates("downgrade first", "as alembic/stock.backwards", write="INSERT INTO book VALUES (3, NULL, 5)")
 tool.migrates("stock", "online", write="UPDATE book SET cover = x'03' WHERE id = 3")
+tool.yields_to_another_command(define("once", "UPDATE book SET stock = stock * 2"))
 
 tool.fails(define("python", add("a"), require("cover")), "NOT NULL constraint failed")
 tool.fails(define("python", add("a"), bump, lambda: 1 / 0), "ZeroDivisionError")

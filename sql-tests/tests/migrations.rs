@@ -33,6 +33,11 @@ fn a_rollback_keeps_later_writes_or_lists_them() {
 }
 
 #[test]
+fn cutovers_and_rollbacks_make_no_orphans() {
+    run_cases("migrations.py", &["removed_parents", "a_rollback_makes_no_orphans"]);
+}
+
+#[test]
 fn other_features_go_through_a_cutover() {
     run_cases("migrations.py", &["history_mirrors_and_buckets", "cluster"]);
 }

@@ -1,14 +1,15 @@
-//! Checks replayed rows against the foreign keys that a script adds or enforces.
+//! Finds the references that a replay or a rollback leaves without a parent.
 //!
 //! SQLite cannot enforce them during a replay, whose deletions would run their actions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_format::{Affinity, Collation, quote_identifier};
 use maniac_sqlite_host::{ForeignKey, base_value, sql_value};
 use rusqlite::{Connection, Row, params_from_iter};
 
-use crate::error::{MigrateError, Result};
+use crate::analysis::Definition;
+use crate::error::Result;
 use crate::layout::{Key, Layout, encoded};
 
 /// The referring or the referenced columns of a foreign key, in lower case.
@@ -30,6 +31,10 @@ impl Side {
         Some((side(&key.child, from), side(&key.parent, to)))
     }
 
+    fn list(&self) -> String {
+        Vec::from_iter(self.columns.iter().map(|name| quote_identifier(name))).join(", ")
+    }
+
     fn query(&self) -> String {
         let conditions = Vec::from_iter(self.columns.iter().map(|name| format!("{} = ?", quote_identifier(name))));
         format!("SELECT 1 FROM {} WHERE {}", quote_identifier(&self.table), conditions.join(" AND "))
@@ -47,24 +52,95 @@ impl Side {
     }
 }
 
+#[derive(PartialEq)]
 pub struct CheckedKey {
     child: Side,
     parent: Side,
-    /// True if the script enforces the key, so that a referenced row must not disappear either.
-    is_enforced: bool,
 }
 
 impl CheckedKey {
-    /// Returns the keys of `migrated` that are new, or that involve one of the `enforced` tables.
-    pub fn all(source: &Connection, migrated: &Connection, enforced: &BTreeSet<String>) -> Result<Vec<CheckedKey>> {
-        let old = Vec::from_iter(ForeignKey::all(source, "main")?.iter().filter_map(Side::both));
-        let checked = |sides: (Side, Side)| {
-            let (is_new, (child, parent)) = (!old.contains(&sides), sides);
-            let is_enforced = enforced.contains(&child.table) || enforced.contains(&parent.table);
-            let is_checked = (is_new || is_enforced) && migrated.prepare(&parent.query()).is_ok();
-            is_checked.then_some(CheckedKey { child, parent, is_enforced })
+    /// Returns the keys of `db` that `other` lacks, or that involve one of the `tables`.
+    pub fn all(other: &Connection, db: &Connection, tables: &BTreeSet<String>) -> Result<Vec<CheckedKey>> {
+        let (known, mut keys) = (CheckedKey::declared(other)?, CheckedKey::declared(db)?);
+        keys.retain(|key| {
+            let is_involved = tables.contains(&key.child.table) || tables.contains(&key.parent.table);
+            (is_involved || !known.contains(key)) && db.prepare(&key.parent.query()).is_ok()
+        });
+        Ok(keys)
+    }
+
+    pub fn declared(db: &Connection) -> Result<Vec<CheckedKey>> {
+        let keys = ForeignKey::all(db, "main")?;
+        Ok(keys.iter().filter_map(Side::both).map(|(child, parent)| CheckedKey { child, parent }).collect())
+    }
+
+    /// Returns the referring columns as expressions that compare as the referenced ones do.
+    fn operands(&self, db: &Connection) -> Option<Vec<String>> {
+        let (child, parent) = (Definition::read(db, &self.child.table)?, Definition::read(db, &self.parent.table)?);
+        let is_numeric = |affinity| !matches!(affinity, Affinity::Text | Affinity::Blob);
+        let operand = |(from, to): (&String, &String)| {
+            let (from, to) = (child.column(from)?, parent.column(to)?);
+            // A plus sign removes the column's own affinity, but also rules out its index.
+            let sign = if from.affinity == to.affinity || is_numeric(to.affinity) { "" } else { "+" };
+            let collation = match &to.collation {
+                Collation::Unset | Collation::Binary => "BINARY",
+                Collation::NoCase => "NOCASE",
+                Collation::Rtrim => "RTRIM",
+                Collation::Other(name) => name,
+            };
+            Some(format!("{sign}{} COLLATE {}", quote_identifier(&from.name), quote_identifier(collation)))
         };
-        Ok(ForeignKey::all(migrated, "main")?.iter().filter_map(Side::both).filter_map(checked).collect())
+        self.child.columns.iter().zip(&self.parent.columns).map(operand).collect()
+    }
+
+    /// Returns one child for each of the removed parents that has any. Writers may be waiting, so a
+    /// table without an index is scanned once for all of them.
+    fn children_of(&self, db: &Connection, removed: &[Key]) -> Result<Vec<Orphan<'_>>> {
+        let Some(operands) = self.operands(db).map(|all| all.join(", ")) else { return Ok(Vec::new()) };
+        let (columns, parent) = (self.parent.list(), quote_identifier(&self.parent.table));
+        // The table has the affinities of the referenced columns.
+        db.execute_batch(&format!("CREATE TEMP TABLE maniac_removed AS SELECT {columns} FROM {parent} WHERE 0"))?;
+        let marks = vec!["?"; self.parent.columns.len()].join(", ");
+        let mut insert = db.prepare(&format!("INSERT INTO temp.maniac_removed VALUES ({marks})"))?;
+        for values in removed {
+            insert.execute(params_from_iter(values.iter().map(sql_value)))?;
+        }
+        let layout = Layout::read(db, &self.child.table, false)?;
+        let (stored, referring, child) = (layout.values().join(", "), self.child.list(), layout.quoted_name());
+        let query = format!(
+            "SELECT {stored}, {referring} FROM {child} WHERE ({operands}) IN temp.maniac_removed GROUP BY {operands}"
+        );
+        let orphan = |row: &Row<'_>| {
+            let values = self.child.values(&layout, row).unwrap_or_default();
+            Ok(Orphan { key: self, row: layout.describe(row), values })
+        };
+        let orphans = db.prepare(&query)?.query_map([], orphan)?.collect::<Result<_, _>>()?;
+        db.execute_batch("DROP TABLE temp.maniac_removed")?;
+        Ok(orphans)
+    }
+}
+
+/// A row that refers to no row.
+pub struct Orphan<'p> {
+    pub key: &'p CheckedKey,
+    /// Describes the row.
+    pub row: String,
+    values: Key,
+}
+
+impl Orphan<'_> {
+    pub fn table(&self) -> &str {
+        &self.key.child.table
+    }
+
+    pub fn reason(&self) -> String {
+        format!("its foreign key refers to no row of {}", self.key.parent.table)
+    }
+
+    /// Returns true if another database with this key has the same reference without a parent.
+    pub fn is_also_in(&self, db: &Connection) -> rusqlite::Result<bool> {
+        let has_parent = db.prepare(&self.key.parent.query()).is_ok() && self.key.parent.has(db, &self.values)?;
+        Ok(!has_parent && self.key.child.has(db, &self.values)?)
     }
 }
 
@@ -76,7 +152,6 @@ struct Balance {
     parents: i64,
     /// Describes the last child that was counted.
     child: String,
-    parent: String,
 }
 
 /// Collects the references that a round adds, and the referenced rows that it removes.
@@ -90,8 +165,19 @@ impl<'p> References<'p> {
         References { keys, balances: BTreeMap::new() }
     }
 
-    pub fn concern(&self, table: &str) -> bool {
-        self.keys.iter().any(|key| key.child.table == table || (key.is_enforced && key.parent.table == table))
+    /// Counts those of these rows of a table that `db` has.
+    pub fn count_keys(&mut self, db: &Connection, table: &str, keys: &[Key], sign: i64) -> Result<()> {
+        let name = table.to_ascii_lowercase();
+        if self.keys.iter().any(|key| key.child.table == name || key.parent.table == name) {
+            let layout = Layout::read(db, table, true)?;
+            let mut select = layout.select_by_key(db)?;
+            for key in keys {
+                if let Some(row) = select.query(params_from_iter(key.iter().map(sql_value)))?.next()? {
+                    self.count(&layout, row, sign);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Counts an inserted row with the `sign` 1, and a deleted one with -1.
@@ -101,9 +187,8 @@ impl<'p> References<'p> {
                 let balance = self.balance(n, values);
                 (balance.children, balance.child) = (balance.children + sign, table.describe(row));
             }
-            if let Some(values) = key.parent.values(table, row).filter(|_| key.is_enforced) {
-                let balance = self.balance(n, values);
-                (balance.parents, balance.parent) = (balance.parents + sign, table.describe(row));
+            if let Some(values) = key.parent.values(table, row) {
+                self.balance(n, values).parents += sign;
             }
         }
     }
@@ -112,21 +197,22 @@ impl<'p> References<'p> {
         self.balances.entry((key, encoded(&values))).or_insert(Balance { values, ..Balance::default() })
     }
 
-    /// # Errors
-    /// `Rejected` names a row whose insertion or deletion has left a reference without a parent.
-    pub fn check(self, db: &Connection) -> Result<()> {
-        for ((n, _), balance) in self.balances {
-            let CheckedKey { child, parent, .. } = &self.keys[n];
-            if (balance.children <= 0 && balance.parents >= 0) || parent.has(db, &balance.values)? {
+    /// Returns one row for each reference that the counted changes have left without a parent.
+    pub fn orphans(self, db: &Connection) -> Result<Vec<Orphan<'p>>> {
+        let (mut orphans, mut removed) = (Vec::new(), BTreeMap::<usize, Vec<Key>>::new());
+        for ((n, _), Balance { values, children, parents, child }) in self.balances {
+            let key = &self.keys[n];
+            if (children <= 0 && parents >= 0) || key.parent.has(db, &values)? {
                 continue;
-            } else if balance.children > 0 {
-                let reason = format!("its foreign key refers to no row of {}", parent.table);
-                return Err(MigrateError::Rejected { table: child.table.clone(), row: balance.child, reason });
-            } else if child.has(db, &balance.values)? {
-                let reason = format!("it is gone after the script, but a row of {} refers to it", child.table);
-                return Err(MigrateError::Rejected { table: parent.table.clone(), row: balance.parent, reason });
+            } else if children > 0 {
+                orphans.push(Orphan { key, row: child, values });
+            } else {
+                removed.entry(n).or_default().push(values);
             }
         }
-        Ok(())
+        for (n, values) in removed {
+            orphans.extend(self.keys[n].children_of(db, &values)?);
+        }
+        Ok(orphans)
     }
 }

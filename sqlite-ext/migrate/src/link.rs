@@ -38,13 +38,17 @@ impl Selection {
         Selection { table: table.to_owned(), alias: table.to_owned(), extent, ..Selection::default() }
     }
 
+    /// Returns true if the rows are those in which some value is NULL.
+    pub fn selects_nulls(&self) -> bool {
+        self.filters.iter().any(|test| test.ends_with(") IS NULL"))
+    }
+
     /// Returns false if the rows are found by a unique key, so that their query has no loop, or if
     /// they are those that lack their primary key.
     pub fn can_be_many(&self, db: &Connection, layout: &Layout) -> rusqlite::Result<bool> {
         let is_key =
             |name: &String| layout.columns.iter().any(|one| one.is_in_key && one.name.eq_ignore_ascii_case(name));
-        let lacks_key =
-            self.columns.values().all(is_key) && self.filters.iter().any(|test| test.ends_with(") IS NULL"));
+        let lacks_key = self.columns.values().all(is_key) && self.selects_nulls();
         let mut program = db.prepare(&format!("EXPLAIN SELECT 1 {}", self.clauses(layout)))?;
         let opcodes: Vec<String> = program.query_map([], |row| row.get("opcode"))?.collect::<Result<_, _>>()?;
         Ok(self.extent == Extent::All && !lacks_key && opcodes.iter().any(|opcode| opcode == "Next"))

@@ -47,14 +47,21 @@ impl<'r> Replay<'r> {
         let mut count = rows.count();
         for (name, keys) in changes.iter().filter(|(name, _)| !self.plan.changed.contains(&name.to_ascii_lowercase())) {
             copy_changes(name, keys, self.new, self.target)?;
-            self.count_references(name, keys, &mut references)?;
+            references.count_keys(self.old, name, &keys.old, -1)?;
+            references.count_keys(self.new, name, &keys.new, 1)?;
             count += keys.old.len().max(keys.new.len());
         }
         let rows = slice(self.plan, &snapshots, rows)?;
         // All deletions come first, because a new row may take the unique value of an old one.
         self.apply(Pass::DeleteOld, rows.clone(), &mut references)?;
         self.apply(Pass::InsertNew, rows, &mut references)?;
-        references.check(self.target)?;
+        if let Some(orphan) = references.orphans(self.target)?.into_iter().next() {
+            return Err(MigrateError::Rejected {
+                table: orphan.table().to_owned(),
+                reason: orphan.reason(),
+                row: orphan.row,
+            });
+        }
         self.copy_statistics()?;
         // A copy raises the counter to the largest id of all rows.
         for layout in self.plan.outputs.values().filter(|table| table.has_partial_counter).map(|table| &table.layout) {
@@ -83,21 +90,6 @@ impl<'r> Replay<'r> {
             if is_kept && self.target.prepare(exists)?.exists((&table, &index))? {
                 self.target.execute("DELETE FROM sqlite_stat1 WHERE tbl = ? AND idx IS ?", (&table, &index))?;
                 self.target.execute("INSERT INTO sqlite_stat1 VALUES (?, ?, ?)", (&table, &index, figures))?;
-            }
-        }
-        Ok(())
-    }
-
-    fn count_references(&self, table: &str, keys: &ChangedKeys, references: &mut References<'_>) -> Result<()> {
-        if references.concern(&table.to_ascii_lowercase()) {
-            let layout = Layout::read(self.new, table, true)?;
-            for (db, keys, sign) in [(self.old, &keys.old, -1), (self.new, &keys.new, 1)] {
-                let mut select = layout.select_by_key(db)?;
-                for key in keys {
-                    if let Some(row) = select.query(params_from_iter(key.iter().map(sql_value)))?.next()? {
-                        references.count(&layout, row, sign);
-                    }
-                }
             }
         }
         Ok(())

@@ -11,6 +11,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::Result;
+use crate::foreign_keys::{CheckedKey, References};
 use crate::layout::{Key, Layout, counters, encoded, pass, record};
 use crate::plan::Plan;
 use crate::replay::copy_changes;
@@ -31,12 +32,15 @@ impl Undo<'_> {
     /// Returns the writes that cannot be kept. `changes` lead from `cutover` to `head`.
     pub fn run(&self, changes: &Changes) -> Result<Vec<Conflict>> {
         let (mut lost, mut converted, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let foreign_keys = CheckedKey::all(self.head, self.target, &self.plan.changed)?;
+        let mut references = References::new(&foreign_keys);
         // A row's result can depend on other tables, so the old rows are verified before all
         // writes, and the new ones after them.
         for (name, keys) in changes {
             let lowercase = name.to_ascii_lowercase();
             match (self.plan.inputs.get(&lowercase), self.plan.outputs.get(&lowercase)) {
                 (Some(input), Some(output)) if !output.is_whole && has_same_key(input, &output.layout) => {
+                    references.count_keys(self.target, name, &keys.old, -1)?;
                     converted.push((
                         input,
                         &output.layout,
@@ -48,6 +52,9 @@ impl Undo<'_> {
             }
         }
         for (name, keys, is_changed) in others {
+            if !is_changed {
+                references.count_keys(self.target, name, &keys.old, -1)?;
+            }
             let reason = match (!is_changed).then(|| copy_changes(name, keys, self.head, self.target)) {
                 None => "the rows of this table have no counterpart in the old schema".to_owned(),
                 Some(Err(error)) if error.kind() == maniac_base::Kind::Input => error.to_string(),
@@ -68,7 +75,21 @@ impl Undo<'_> {
             )?);
         }
         self.carry_settings()?;
-        Ok(lost)
+        if lost.is_empty() { self.orphans(changes, references) } else { Ok(lost) }
+    }
+
+    /// Lists the rows that only the rollback would leave without a parent, because it brings back
+    /// a row or a foreign key. `references` has counted the old versions of the changed rows.
+    fn orphans(&self, changes: &Changes, mut references: References<'_>) -> Result<Vec<Conflict>> {
+        changes.iter().try_for_each(|(name, keys)| references.count_keys(self.target, name, &keys.new, 1))?;
+        let (current, mut conflicts) = (CheckedKey::declared(self.head)?, Vec::new());
+        for orphan in references.orphans(self.target)? {
+            if !(current.contains(orphan.key) && orphan.is_also_in(self.head)?) {
+                let reason = format!("in the old schema, {}; insert that parent row", orphan.reason());
+                conflicts.push(Conflict::new(Kind::ForeignKey, orphan.table(), orphan.row.clone(), Some(reason)));
+            }
+        }
+        Ok(conflicts)
     }
 
     /// Writes the changes of one table, and returns the keys that may belong to another row.

@@ -21,7 +21,13 @@ fn observe<T>(
     let (name, bar): (String, _) = (context.get(0)?, Progress::new("migrated"));
     let report = |state: State, percent| bar.report_percent(state.name(), percent);
     let observer = Observer { should_continue: &should_continue(context)?, report: &report };
-    with_own_transaction(context, function, |_, branch| step(&branch, &name, observer))
+    with_own_transaction(context, function, |db, branch| {
+        let result = step(&branch, &name, observer)?;
+        // SQLite compiles DDL against its cached schema, which only a read brings up to date. If
+        // this one fails, the step has still committed.
+        let _ = db.execute_batch("SELECT 1 FROM main.sqlite_master WHERE 0");
+        Ok(result)
+    })
 }
 
 pub fn start(context: &Context<'_>) -> Result<String> {

@@ -32,36 +32,49 @@ def install() -> None:
 def _in_steps(context: Any) -> Any:
     """Alembic takes a revision from `_migrations_fn`, and then runs it in `begin_transaction`."""
     list_revisions, begin_transaction, name = context._migrations_fn, context.begin_transaction, ""
+    expected: set[str] = set()
 
-    def revisions(*arguments: Any) -> Iterator[Any]:
+    def revisions(heads: Any, *arguments: Any) -> Iterator[Any]:
         nonlocal name
-        for revision in list_revisions(*arguments):
+        expected.update(heads)
+        for revision in list_revisions(heads, *arguments):
             info = revision.info
             name = "stamp" if info.is_stamp else info.up_revision_id + ("" if info.is_upgrade else ".backwards")
             yield revision
 
     @contextlib.contextmanager
     def begin(_per_migration: bool = False) -> Iterator[None]:
-        with begin_transaction(_per_migration), _step(context, name) if _per_migration else contextlib.nullcontext():
+        with begin_transaction(_per_migration), _step(context, name, expected) if _per_migration else contextlib.nullcontext():
             yield
 
     return replacing(context, _migrations_fn=revisions, begin_transaction=begin)
 
 
 @contextlib.contextmanager
-def _step(context: Any, name: str) -> Iterator[None]:
+def _step(context: Any, name: str, expected: set[str]) -> Iterator[None]:
+    """`expected` has the heads from which the revision starts, and receives those after it."""
+
+    def heads() -> set[str]:
+        return {head for (head,) in query(db, f"SELECT version_num FROM {table}")}
+
+    def advance() -> None:
+        expected.clear()
+        expected.update(heads())
+
     def report(level: int, text: str) -> None:
         log.log(level, "Revision %s: %s", name, text)
 
-    pooled = context.connection.connection
+    pooled, table = context.connection.connection, context.dialect.identifier_preparer.quote(context.version_table)
     db, has_begun = pooled.dbapi_connection, pooled.dbapi_connection.in_transaction
     if has_begun and context._in_external_transaction:
         log.warning("Revision %s: blocks writers: the caller of Alembic has a transaction open", name)
         yield
+        advance()
         return
     if has_begun:
         query(db, "COMMIT")
-    step = Step(db, Engine(db, "alembic", name), context.dialect.identifier_preparer.quote(context.version_table), report)
+    engine = Engine(db, "alembic", name)
+    step = Step(db, engine, table, report)
     step.has_begun = has_begun
     autocommit_block = context.autocommit_block
 
@@ -75,6 +88,7 @@ def _step(context: Any, name: str) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         if has_begun:
             stack.callback(query, db, "BEGIN")
+        stack.enter_context(engine.exclusively(lambda: heads() == expected))
         stack.callback(step.close)
         for holder in pooled, pooled._connection_record:
             stack.enter_context(replacing(holder, dbapi_connection=StepConnection(step)))
@@ -82,3 +96,4 @@ def _step(context: Any, name: str) -> Iterator[None]:
         stack.enter_context(replacing(context, autocommit_block=without_transaction))
         yield
         step.finish()
+        advance()

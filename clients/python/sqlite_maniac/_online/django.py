@@ -8,17 +8,14 @@ import logging
 from collections.abc import Iterator
 from typing import Any
 
-from django.db import IntegrityError, transaction
+from django.db import transaction
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.recorder import MigrationRecorder
 
 from .connection import StepConnection, replacing
-from .draft import query
 from .engine import Engine
 from .step import Step
-
-_FOREIGN_KEYS = 'SELECT name, "from", "table" FROM sqlite_master, pragma_foreign_key_list(name) WHERE type = \'table\' AND rootpage'
 
 
 @functools.cache
@@ -72,9 +69,9 @@ def _step(executor: Any, migration: Any, is_backwards: bool, report: Any) -> Ite
     step = Step(db, engine, executor.recorder.Migration._meta.db_table, report)
     step.is_atomic = migration.atomic
     editor = type("SchemaEditor", (_SchemaEditor, connection.SchemaEditorClass), {"step": step})
-    old_keys = set(query(db, _FOREIGN_KEYS))
     with contextlib.ExitStack() as stack:
         stack.enter_context(connection.wrap_database_errors)
+        stack.enter_context(engine.exclusively(lambda: _is_applied(executor, migration) == is_backwards))
         stack.enter_context(connection.constraint_checks_disabled())
         stack.callback(step.close)
         stack.enter_context(replacing(connection, connection=StepConnection(step), SchemaEditorClass=editor))
@@ -91,10 +88,11 @@ def _step(executor: Any, migration: Any, is_backwards: bool, report: Any) -> Ite
         step.finish(lambda branch: _check_constraints(connection, branch) if editor.was_used else None)
         # Callbacks of `on_commit` run next.
         connection.connection = db
-    try:
-        connection.check_constraints({key[0] for key in set(query(db, _FOREIGN_KEYS)) - old_keys})
-    except IntegrityError as error:
-        raise IntegrityError(f"{migration} was applied, but a write just before its cutover needs repair. {error}") from error
+
+
+def _is_applied(executor: Any, migration: Any) -> bool:
+    applied = executor.recorder.applied_migrations()
+    return all(tuple(key) in applied for key in migration.replaces or [(migration.app_label, migration.name)])
 
 
 def _check_constraints(connection: Any, branch: str | None) -> None:

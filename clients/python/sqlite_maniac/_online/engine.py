@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
+import contextvars
+import fcntl
+import os
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from .draft import Draft, NeedsDatabase, query
 
 _MISSING_DEFINITIONS = ("unknown function", "no such function", "no such collation")
+_LOCKED_STORES: contextvars.ContextVar[tuple[str, ...]] = contextvars.ContextVar("locked_stores", default=())
 
 
 class Engine:
@@ -19,6 +24,29 @@ class Engine:
         # All branches share the names of migrations.
         scope = "" if self._branch == "main" else f"{self._branch}/"
         self.name = self._prefix + scope + step
+
+    @contextlib.contextmanager
+    def exclusively(self, is_due: Callable[[], bool]) -> Iterator[None]:
+        """Excludes the steps of other commands, which would drop this one's migration.
+
+        Raises `OperationalError` unless the step still `is_due` when it gets its turn.
+        """
+        store = query(self._db, "PRAGMA database_list")[0][2]
+        with contextlib.ExitStack() as stack:
+            # The code of a step may migrate another branch.
+            if store not in _LOCKED_STORES.get():
+                directory = os.open(store, os.O_RDONLY)
+                stack.callback(os.close, directory)
+                fcntl.flock(directory, fcntl.LOCK_EX)
+                # Closing does not suffice if the step has forked.
+                stack.callback(fcntl.flock, directory, fcntl.LOCK_UN)
+                stack.callback(_LOCKED_STORES.reset, _LOCKED_STORES.set((*_LOCKED_STORES.get(), store)))
+            if not is_due():
+                raise sqlite3.OperationalError(
+                    f"Another command has migrated the database since this one began, so this one did not run {self.name}. "
+                    "Run the command again when the other has finished."
+                )
+            yield
 
     def run(self, draft: Draft, check: Callable[[str], None]) -> None:
         """Applies a draft. Before the cutover, `check` receives the branch that has the result.

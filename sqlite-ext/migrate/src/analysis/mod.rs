@@ -23,7 +23,8 @@ use maniac_sqlite_format::tokens;
 use rusqlite::Connection;
 
 use self::actions::{Event, Referrer};
-use self::catalog::{Definition, OBJECTS, Program, Reason, is_random};
+pub use self::catalog::Definition;
+use self::catalog::{OBJECTS, Program, Reason, is_random};
 use self::lineage::{Lineage, Lineages, Origin};
 use self::resolve::USES_RANDOM;
 use crate::error::Result;
@@ -32,6 +33,7 @@ use crate::script::{Action, Statement, name_of};
 
 const COUNTERS: &str = "sqlite_sequence";
 const USES_COUNTERS: Reason = "it uses sqlite_sequence";
+const NULLS: Reason = "it depends on all rows in which a compared or grouped value is NULL";
 const NO_KEY: Reason = "it looks up rows without an equality between columns that the script has not changed";
 
 /// Rows that a run may need all at once, so that there must be few.
@@ -218,7 +220,8 @@ impl Analysis {
         for link in links {
             if link.to.values.is_empty() {
                 let (rows, statement) = (link.to.clone(), statement.describe());
-                self.bounded.push(Bounded { rows, statement, reason: NO_KEY, is_routine: false });
+                let reason = if rows.selects_nulls() { NULLS } else { NO_KEY };
+                self.bounded.push(Bounded { rows, statement, reason, is_routine: false });
             }
             if !self.links.contains(&link) {
                 self.links.push(link);
