@@ -255,4 +255,69 @@ def local_definitions():
     fails(lambda: call(db, "merge", "b", "theirs"), "local rows do not fit")
 
 
+def references():
+    """As in beets and calibre, the schema has no foreign keys."""
+    schema = """CREATE TABLE albums(id INTEGER PRIMARY KEY, name UNIQUE);
+        CREATE TABLE items(title PRIMARY KEY, album_id INT); INSERT INTO albums VALUES (1, 'old')"""
+    declared, renumber = rule("items.album_id", "references albums"), rule("albums", "renumber")
+    add = "INSERT INTO albums(name) VALUES ('{}'); INSERT INTO items VALUES ('{}', last_insert_rowid())".format
+    reuse, refer = f"DELETE FROM albums; {add('A', 'a')}", "INSERT INTO items VALUES ('b', 1)"
+    query = "SELECT title, name FROM items LEFT JOIN albums ON id = album_id ORDER BY 1"
+    for first, second, policy, expected in [
+        (add("A", "a"), add("B", "b"), "abort", ["A", "B"]),
+        (add("A", "a"), f"INSERT INTO albums VALUES (2, 'C'); {add('A', 'b')}", "theirs", ["A", "A"]),
+        (reuse, refer, "theirs", ["A", "old"]),
+        ("INSERT INTO items VALUES ('a', 0)", refer, "abort", [None, "old"]),
+    ]:
+        one, other = devices(schema + renumber)
+        sync(run(one, first + declared), run(other, second), one, policy=policy)
+        assert rows(one, query) == list(zip("ab", expected, strict=True)), (first, second, rows(one, query))
+    fails(lambda: call(diverge(schema + declared, reuse, refer), "merge", "b"), "reused its id")
+    fails(lambda: run(one, rule("albums.name", "references items")), "no table items with an INTEGER PRIMARY KEY")
+    fails(lambda: call(run(one, rule("albums", "local")), "push"), "albums is local")
+
+
+def compacted_ids():
+    """As in buku, the transaction that deletes a row gives its id to another one."""
+    schema = "CREATE TABLE t(id INTEGER PRIMARY KEY, url UNIQUE, tag); INSERT INTO t(url) VALUES ('a'), ('b'), ('c')"
+    moves = [("id = 1 WHERE id = 3", "a"), ("id = id - 1", "b")]
+    for rules, (move, url), order in itertools.product(["", rule("t", "renumber")], moves, [1, -1]):
+        clones = devices(schema + rules)
+        run(clones[0], f"BEGIN; DELETE FROM t WHERE id = 1; UPDATE t SET {move}; COMMIT")
+        run(clones[1], f"UPDATE t SET tag = url WHERE url = '{url}'")
+        fails(lambda clones=clones[::order]: sync(*clones), "conflict")
+        sync(*clones[::order], *clones, policy="theirs")
+        assert rows(clones[0], "SELECT * FROM t WHERE tag != url") == []
+
+
+def replaced_counters():
+    """The triggers count as those of sqlite-utils do."""
+    schema = """CREATE TABLE t(k PRIMARY KEY); INSERT INTO t VALUES (1), (2), (3);
+        CREATE TABLE _counts("table" TEXT PRIMARY KEY, count INT); INSERT INTO _counts VALUES ('t', 3)"""
+    schema += rule("_counts.count", "sum")
+    for event, sign in ("INSERT", "+"), ("DELETE", "-"):
+        schema += f"""CREATE TRIGGER on_{event} AFTER {event} ON t BEGIN INSERT OR REPLACE INTO "_counts"
+            VALUES ('t', COALESCE((SELECT count FROM "_counts" WHERE "table" = 't'), 0) {sign} 1); END;"""
+    check(schema, "INSERT INTO t VALUES (4)", "INSERT INTO t VALUES (5)", "SELECT count FROM _counts", (5,))
+    check(schema, "DELETE FROM t WHERE k = 1", "DELETE FROM t WHERE k < 3", "SELECT count FROM _counts", (1,))
+
+
+def own_list_of_migrations():
+    one, other = devices("CREATE TABLE t(k PRIMARY KEY); CREATE TABLE _llm_migrations(name PRIMARY KEY, applied_at)")
+    upgrade = "INSERT INTO t VALUES ({0}); ALTER TABLE t ADD v; INSERT INTO _llm_migrations VALUES ('m1', {0})".format
+    sync(run(one, upgrade(1)), run(other, upgrade(2)), one)
+    assert rows(one, "SELECT k, name FROM t, _llm_migrations ORDER BY 1") == [(1, "m1"), (2, "m1")]
+
+
+def extracted_column():
+    """The upgrade gives the id 1 to another value on each clone."""
+    one, other = devices("CREATE TABLE t(id INTEGER PRIMARY KEY, city); INSERT INTO t(city) VALUES ('Rome'), ('Rome')")
+    upgrade = """BEGIN; CREATE TABLE cities(id INTEGER PRIMARY KEY, name UNIQUE);
+        INSERT INTO cities(name) SELECT DISTINCT city FROM t; ALTER TABLE t ADD city_id REFERENCES cities;
+        UPDATE t SET city_id = (SELECT id FROM cities WHERE name = city); ALTER TABLE t DROP city; COMMIT"""
+    run(other, "UPDATE t SET city = 'Oslo' WHERE id = 1")
+    sync(*(run(db, upgrade + rule("cities", "renumber")) for db in (one, other)), policy="ours")
+    assert rows(other, "SELECT name FROM t JOIN cities c ON c.id = city_id ORDER BY t.id") == [("Oslo",), ("Rome",)]
+
+
 run_case(globals())

@@ -24,7 +24,12 @@ fn rules_decide_columns() {
 
 #[test]
 fn a_counter_is_right_or_a_conflict() {
-    run_cases("merge_rules.py", &["counters"]);
+    run_cases("merge_rules.py", &["counters", "replaced_counters"]);
+}
+
+#[test]
+fn the_habits_of_real_applications_keep_rows_right() {
+    run_cases("merge_rules.py", &["references", "compacted_ids", "own_list_of_migrations", "extracted_column"]);
 }
 
 #[test]

@@ -42,8 +42,18 @@ const TABLES: &[(&str, Option<&str>)] = &[
 /// An application's own table of this name has more columns than the three of the tools.
 const AMBIGUOUS_NAME: &str = "migrations";
 
+/// sqlite-utils, Cloudflare D1 and applications such as `llm` have a table `*_migrations` with no
+/// other columns than these, of which the first two are required.
+const COMMON_COLUMNS: [&str; 4] = ["name", "applied_at", "id", "migration_set"];
+
 fn entry(table: &Table) -> Option<Option<&'static str>> {
     let has = |name: &str| table.columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
+    if table.name.ends_with("_migrations")
+        && COMMON_COLUMNS[..2].iter().all(|name| has(name))
+        && COMMON_COLUMNS.iter().filter(|name| has(name)).count() == table.columns.len()
+    {
+        return Some(Some(COMMON_COLUMNS[0]));
+    }
     let mut named = TABLES.iter().filter(|(name, _)| table.name.eq_ignore_ascii_case(name));
     let (name, column) = named.find(|(_, column)| column.is_none_or(has))?;
     (*name != AMBIGUOUS_NAME || table.columns.len() == 3).then_some(*column)

@@ -5,7 +5,7 @@ use maniac_sqlite_host::{Atomic, Vfs};
 use rusqlite::{Connection, OptionalExtension};
 
 use crate::error::{MergeError, Result};
-use crate::rules::{RULES_TABLE, Rule};
+use crate::rules::{RULES_TABLE, Rule, referenced_id};
 
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS main.maniac_merge_rules(table_name TEXT COLLATE NOCASE, \
      column_name TEXT COLLATE NOCASE, kind TEXT, rule TEXT NOT NULL, PRIMARY KEY (table_name, column_name, kind)) \
@@ -32,6 +32,9 @@ pub fn declare_rule(db: &Connection, vfs: &dyn Vfs, target: &str, rule: Option<&
     let atomic = Atomic::begin(db, vfs, true)?;
     let (table, column) = resolve(db, target)?.ok_or_else(|| refuse("there is no such ordinary table".into()))?;
     rule.check(&table, column).map_err(refuse)?;
+    if let Rule::References(parent) = &rule {
+        referenced_id(parent, definition(db, parent)?.as_ref()).map_err(refuse)?;
+    }
     db.execute_batch(CREATE)?;
     let changed = db.execute(INSERT, (&table.name, column.to_ascii_lowercase(), rule.kind(), rule.to_string()))?;
     atomic.commit()?;

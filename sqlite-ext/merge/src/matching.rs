@@ -18,12 +18,15 @@ use crate::identity::relocation::relocated;
 use crate::identity::reuse;
 use crate::identity::trace::Node;
 use crate::planner::{Constraints, MergePlan, Renumbered};
+use crate::rules::Rules;
 use crate::virtual_base::Base;
 use crate::virtual_base::disputes::Disputes;
 
 /// What a merge shares with the merges of its bases.
 pub struct Identities {
     ledger: Ledger,
+    /// The rules of the merge, which a base or one side may lack.
+    pub rules: Rules,
     /// The lower-case names of the tables whose ids may have changed, or may change now.
     pub tables: BTreeSet<String>,
     /// True if an earlier merge has changed ids.
@@ -35,6 +38,7 @@ impl Identities {
     pub fn read(
         [base, ours, theirs]: [&Snapshot; 3],
         constraints: Option<&Constraints>,
+        rules: Rules,
         is_pull: bool,
     ) -> Result<Identities> {
         let (ledger, mut tables, mut has_changed_ids) = (Ledger::open(&[ours, theirs])?, BTreeSet::new(), false);
@@ -47,7 +51,7 @@ impl Identities {
                 tables.insert(table.name.to_ascii_lowercase());
             }
         }
-        Ok(Identities { ledger, tables, has_changed_ids })
+        Ok(Identities { ledger, rules, tables, has_changed_ids })
     }
 }
 
@@ -70,11 +74,12 @@ impl Matching {
     ) -> Result<(Matching, [Snapshot; 3])> {
         let alignment =
             Aligner { ledger: &identities.ledger, base: &base.node, sides, keeper }.run(&identities.tables)?;
-        let [ours, theirs] = [OURS, THEIRS].map(|side| relocated(&sides[side].snapshot, &alignment.sides[side]));
-        let (aligned, mut disputes) = (relocated(&base.node.snapshot, &alignment.base)?, None);
+        let [ours, theirs] =
+            [OURS, THEIRS].map(|side| relocated(&sides[side].snapshot, &alignment.sides[side], &identities.rules));
+        let (aligned, mut disputes) = (relocated(&base.node.snapshot, &alignment.base, &identities.rules)?, None);
         if let Some(rival) = &base.rival {
             let ids = alignment.base.clone().with_displaced(&rival.snapshot)?;
-            disputes = Disputes::between(&aligned, &relocated(&rival.snapshot, &ids)?)?;
+            disputes = Disputes::between(&aligned, &relocated(&rival.snapshot, &ids, &identities.rules)?)?;
         }
         let (identities, base, sides) = (identities.clone(), base.clone(), sides.map(Node::clone));
         Ok((Matching { identities, base, sides, alignment, disputes }, [aligned, ours?, theirs?]))
@@ -83,7 +88,7 @@ impl Matching {
     /// Moves further rows of their side, which `theirs` shows after the earlier moves.
     pub fn renumber_theirs(&mut self, theirs: &Snapshot, rows: &[Renumbered]) -> Result<Snapshot> {
         self.alignment.sides[THEIRS] = self.alignment.sides[THEIRS].clone().with(rows);
-        relocated(theirs, &NewIds::default().with(rows))
+        relocated(theirs, &NewIds::default().with(rows), &self.identities.rules)
     }
 
     /// Plans the merge with `plan_from`, and adds the conflicts that only the history shows.
@@ -121,9 +126,9 @@ impl Matching {
 
     /// Returns the rows that one side has replaced and the other one uses, unless ids may change.
     fn replaced_rows(&self, plan: &MergePlan, known: &BTreeSet<(String, i64)>) -> Result<BTreeSet<(String, i64)>> {
-        let (Identities { ledger, tables, .. }, mut rows) = (&*self.identities, BTreeSet::new());
+        let (Identities { ledger, rules, tables, .. }, mut rows) = (&*self.identities, BTreeSet::new());
         for (side, mut updates) in self.sides.iter().zip(plan.shared_updates.clone()) {
-            reuse::add_children([&self.base.node.snapshot, &side.snapshot], known, &mut updates)?;
+            reuse::add_children([&self.base.node.snapshot, &side.snapshot], rules, known, &mut updates)?;
             for (table, ids) in updates.iter().filter(|(table, _)| !tables.contains(&table.to_ascii_lowercase())) {
                 let replaced =
                     reuse::replaced(ledger, [&self.base.node, side], table, &Vec::from_iter(ids.iter().copied()))?;

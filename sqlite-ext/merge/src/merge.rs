@@ -203,7 +203,9 @@ impl<'m> Sides<'m> {
             releases: Releases::default(),
         };
         sides.read_constraints(db)?;
-        sides.constraints.get_or_insert(constraints::read(db)?).renumbered.extend(identities.tables.iter().cloned());
+        let mut renumbered = sides.constraints.take().unwrap_or_default().renumbered;
+        renumbered.extend(identities.tables.iter().cloned());
+        sides.constraints = Some(Constraints { renumbered, ..constraints::read(db, &sides.ours, &identities.rules)? });
         Ok(sides)
     }
 
@@ -211,7 +213,8 @@ impl<'m> Sides<'m> {
     fn match_rows(&mut self, merge: MergeBasesWith<'_>) -> Result<()> {
         let (snapshots, is_pull) =
             ([&self.bases.newest, &self.ours, &self.theirs], matches!(self.source, Source::Origin));
-        let identities = Rc::new(Identities::read(snapshots, self.constraints.as_ref(), is_pull)?);
+        let identities =
+            Rc::new(Identities::read(snapshots, self.constraints.as_ref(), self.rules(self.options.policy)?, is_pull)?);
         let base = virtual_base::build(&self.bases, &|base, nodes, policy| merge(&identities, base, nodes, policy))?;
         let base = base.inspect(|_| self.bases.others.clear()).unwrap_or_else(|| Base::stored(&self.bases.newest));
         let (stored, policy) = ([&base.node.snapshot, &self.ours, &self.theirs], self.options.policy);
@@ -224,7 +227,7 @@ impl<'m> Sides<'m> {
         let (mut matching, aligned) = Matching::new(&identities, &base, nodes.each_ref(), keeper)?;
         [self.bases.newest, self.ours, self.theirs] = aligned;
         if let Some(upgraded) = &self.releases.base {
-            self.bases.newest = relocated(upgraded, &matching.alignment.base)?;
+            self.bases.newest = relocated(upgraded, &matching.alignment.base, &identities.rules)?;
         }
         let has_origin = self.ours.store().refs().branch(maniac_sync::TRACKING_BRANCH).is_ok();
         if keeper == OURS && has_origin && self.constraints.is_some() {
@@ -252,7 +255,7 @@ impl<'m> Sides<'m> {
         let tables =
             HashSet::from_iter(schema.tables.iter().filter(is_renumbered).map(|table| table.name.to_ascii_lowercase()));
         if !tables.is_empty() {
-            self.constraints = Some(Constraints { renumbered: tables, ..constraints::read(db)? });
+            self.constraints = Some(Constraints { renumbered: tables, ..constraints::read(db, &self.ours, &rules)? });
         }
         Ok(())
     }
@@ -332,14 +335,14 @@ impl RowMerge<'_> {
         let mut theirs_first = HashSet::new();
         loop {
             let mut plan = self.prepared.take().map_or_else(|| self.sides.plan(policy, &theirs_first), Ok)?;
-            let refusals = [virtual_tables::refused(db, &plan), misplaced(db, theirs, &plan, policy)?];
+            let refusals = [virtual_tables::refused(db, &plan), misplaced(db, [ours, theirs], &plan, policy)?];
             plan.refusals.extend(refusals.concat());
             *applied = planned(&plan, policy);
             if !applied.rolled_back && plan.source_changed {
                 let trial = Savepoint::begin(db)?;
                 self.atomic.hide_temp_triggers()?;
                 if let Some(Matching { sides, alignment, .. }) = &self.sides.matching {
-                    relocate(db, &sides[OURS].snapshot, &alignment.sides[OURS])?;
+                    relocate(db, &sides[OURS].snapshot, &alignment.sides[OURS], &plan.rules)?;
                 }
                 if let Some(table) = execute_plan(db, &plan, policy, guard, [ours, theirs], applied)? {
                     theirs_first.insert(table);
@@ -407,13 +410,23 @@ impl RowMerge<'_> {
 }
 
 /// Returns the rows that a policy would leave referring to another row than before.
-pub fn misplaced(db: &Connection, theirs: &Snapshot, plan: &MergePlan, policy: Policy) -> Result<Vec<Conflict>> {
+pub fn misplaced(
+    db: &Connection,
+    [ours, theirs]: [&Snapshot; 2],
+    plan: &MergePlan,
+    policy: Policy,
+) -> Result<Vec<Conflict>> {
     if plan.collisions.is_empty() || plan.resolves_constraints || policy == Policy::Abort {
         return Ok(Vec::new());
     }
     let source = to_snapshot(theirs)?;
-    let ours = Side { db, table: |collision| &collision.our_table };
-    let theirs = Side { db: &source, table: |collision| &collision.their_table };
+    let ours =
+        Side { db, keys: plan.rules.foreign_keys(db, &*schema_of(ours)?)?, table: |collision| &collision.our_table };
+    let theirs = Side {
+        db: &source,
+        keys: plan.rules.foreign_keys(&source, &*schema_of(theirs)?)?,
+        table: |collision| &collision.their_table,
+    };
     let (loser, winner) = if policy == Policy::Ours { (theirs, ours) } else { (ours, theirs) };
     Ok(misplaced_rows(plan, &loser, &winner)?)
 }

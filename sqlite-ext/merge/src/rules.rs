@@ -7,7 +7,9 @@ use std::fmt;
 use maniac_diff::{list_table, match_tables};
 use maniac_history::{HistoryError, Pieces, schema_of};
 use maniac_sqlite_format::{Affinity, Generated, Schema, Table, TableKind, TokenKind, tokens};
+use maniac_sqlite_host::{ForeignKey, ReferentialAction};
 use maniac_store::Snapshot;
+use rusqlite::Connection;
 
 use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
@@ -31,6 +33,8 @@ pub enum Rule {
     Local,
     /// Our row gets a new id if both sides have inserted a row under one id.
     Renumber,
+    /// The column holds ids of this table, although the schema has no such foreign key.
+    References(String),
 }
 
 impl Rule {
@@ -42,10 +46,13 @@ impl Rule {
             [word] if word.is("min") => Ok(Rule::Min),
             [word] if word.is("local") => Ok(Rule::Local),
             [word] if word.is("renumber") => Ok(Rule::Renumber),
+            [word, table] if word.is("references") && table.can_be_name() => Ok(Rule::References(table.unquoted())),
             [newest, by, column] if newest.is("newest") && by.is("by") && column.can_be_name() => {
                 Ok(Rule::NewestBy(column.unquoted()))
             }
-            _ => Err(format!("'{text}' is none of 'sum', 'max', 'min', 'newest by COLUMN', 'local' and 'renumber'")),
+            _ => Err(format!(
+                "'{text}' is none of 'sum', 'max', 'min', 'newest by COLUMN', 'references TABLE', 'local' and 'renumber'"
+            )),
         }
     }
 
@@ -53,13 +60,17 @@ impl Rule {
     pub(crate) fn check(&self, table: &Table, column: &str) -> std::result::Result<(), String> {
         let find = |name: &str| match table.columns.iter().position(|known| known.name.eq_ignore_ascii_case(name)) {
             None => Err(format!("{} has no column {name}", table.name)),
-            Some(n) if table.key_position(n) != 0 => Err(format!("{name} is part of the primary key")),
+            Some(n) if table.key_position(n) != 0 && !matches!(self, Rule::References(_)) => {
+                Err(format!("{name} is part of the primary key"))
+            }
             Some(n) if table.columns[n].generated != Generated::No => Err(format!("{name} is a generated column")),
             Some(n) => Ok(&table.columns[n]),
         };
         match (self, (!column.is_empty()).then(|| find(column)).transpose()?) {
             _ if table.name == RULES_TABLE || table.name.starts_with("sqlite_") => Err("the table is internal".into()),
-            (Rule::Sum | Rule::Max | Rule::Min, None) => Err(format!("'{self}' needs a column, as table.column")),
+            (Rule::Sum | Rule::Max | Rule::Min | Rule::References(_), None) => {
+                Err(format!("'{self}' needs a column, as table.column"))
+            }
             (Rule::Local | Rule::Renumber, Some(_)) => Err(format!("'{self}' is a rule for a whole table")),
             (Rule::Sum, Some(found)) if found.affinity == Affinity::Text => Err(format!("{column} holds text")),
             (Rule::Renumber, _) if table.rowid_alias.is_none() && !table.key.is_empty() => {
@@ -74,7 +85,7 @@ impl Rule {
     pub fn kind(&self) -> &'static str {
         match self {
             Rule::Local => "rows",
-            Rule::Renumber => "ids",
+            Rule::Renumber | Rule::References(_) => "ids",
             Rule::Sum | Rule::Max | Rule::Min | Rule::NewestBy(_) => VALUES,
         }
     }
@@ -90,14 +101,24 @@ impl fmt::Display for Rule {
             Rule::Min => out.write_str("min"),
             Rule::Local => out.write_str("local"),
             Rule::Renumber => out.write_str("renumber"),
-            Rule::NewestBy(column) => match tokens(column).as_deref() {
-                Some([word]) if word.kind == TokenKind::Word && word.text == column => {
-                    write!(out, "newest by {column}")
-                }
-                _ => write!(out, "newest by {}", maniac_sqlite_format::quote_identifier(column)),
-            },
+            Rule::NewestBy(column) => write!(out, "newest by {}", spelled(column)),
+            Rule::References(table) => write!(out, "references {}", spelled(table)),
         }
     }
+}
+
+/// Quotes a name unless it is one word.
+fn spelled(name: &str) -> String {
+    match tokens(name).as_deref() {
+        Some([word]) if word.kind == TokenKind::Word && word.text == name => name.to_owned(),
+        _ => maniac_sqlite_format::quote_identifier(name),
+    }
+}
+
+/// Returns the id column of the table that a rule 'references' names, or the reason if it has none.
+pub fn referenced_id<'t>(name: &str, table: Option<&'t Table>) -> std::result::Result<&'t str, String> {
+    let id = table.and_then(|table| Some(table.columns[table.rowid_alias?].name.as_str()));
+    id.ok_or_else(|| format!("there is no table {name} with an INTEGER PRIMARY KEY"))
 }
 
 /// The rules of a database, by table, column and kind. Names are in lower case, and the column is
@@ -181,6 +202,27 @@ impl Rules {
         self.get(table, column, VALUES)
     }
 
+    /// Returns the rules 'references' that fit a schema, as foreign keys without actions.
+    pub(crate) fn references(&self, schema: &Schema) -> impl Iterator<Item = ForeignKey> {
+        self.iter().filter_map(|(table, column, rule)| {
+            let Rule::References(parent) = rule else { return None };
+            let child = schema.table(table).filter(|child| rule.check(child, column).is_ok())?;
+            let id = referenced_id(parent, schema.table(parent).map(AsRef::as_ref)).ok()?;
+            Some(ForeignKey {
+                child: child.name.clone(),
+                parent: parent.clone(),
+                columns: vec![(column.to_owned(), Some(id.to_owned()))],
+                on_delete: ReferentialAction::Restrict,
+                on_update: ReferentialAction::Restrict,
+            })
+        })
+    }
+
+    /// Returns the foreign keys of `db`, which has this schema, and those that the rules add.
+    pub(crate) fn foreign_keys(&self, db: &Connection, schema: &Schema) -> rusqlite::Result<Vec<ForeignKey>> {
+        Ok(ForeignKey::all(db, "main")?.into_iter().chain(self.references(schema)).collect())
+    }
+
     /// Returns the rules that do not fit a schema, as [`Rules::iter`] does, each with the reason.
     pub fn misfits(&self, schema: &Schema) -> impl Iterator<Item = ((&str, &str, &Rule), String)> {
         self.iter().filter_map(|entry @ (table, column, rule)| {
@@ -192,7 +234,13 @@ impl Rules {
                     let user = shared.find(|other| depends_on(other, table));
                     user.map(|user| format!("{} is not local, but refers to its rows", user.name))
                 }
-                Some(found) => rule.check(found, column).err(),
+                Some(found) => rule.check(found, column).err().or_else(|| match rule {
+                    Rule::References(parent) if self.is_local(parent) && !self.is_local(table) => {
+                        Some(format!("{parent} is local"))
+                    }
+                    Rule::References(parent) => referenced_id(parent, schema.table(parent).map(AsRef::as_ref)).err(),
+                    _ => None,
+                }),
             };
             Some((entry, reason?))
         })

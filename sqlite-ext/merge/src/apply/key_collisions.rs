@@ -16,6 +16,7 @@ use crate::planner::{KeyCollision, MergePlan};
 /// One branch before the merge.
 pub struct Side<'s> {
     pub db: &'s Connection,
+    pub keys: Vec<ForeignKey>,
     /// Returns the name that the table of a collision has on this branch.
     pub table: fn(&KeyCollision) -> &str,
 }
@@ -36,13 +37,12 @@ pub fn misplaced_rows(plan: &MergePlan, loser: &Side<'_>, winner: &Side<'_>) -> 
 
 /// Returns the table and key of each row that refers to a collision, and the collision's index.
 fn references(side: &Side<'_>, collisions: &[KeyCollision]) -> rusqlite::Result<BTreeSet<(String, String, usize)>> {
-    let (foreign_keys, mut found) = (ForeignKey::all(side.db, "main")?, BTreeSet::new());
+    let mut found = BTreeSet::new();
     for parent in collisions.iter().map(side.table).collect::<BTreeSet<_>>() {
         let parent_key = key_columns(side.db, parent, "pk")?;
         let is_parent: Vec<String> =
             parent_key.iter().map(|column| format!("p.{} = ?", quote_identifier(column))).collect();
-        for ForeignKey { child, columns, .. } in
-            foreign_keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(parent))
+        for ForeignKey { child, columns, .. } in side.keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(parent))
         {
             let equal = |(position, (from, to)): (usize, &(String, Option<String>))| {
                 let to = to.as_ref().or(parent_key.get(position))?;

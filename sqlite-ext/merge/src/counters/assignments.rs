@@ -12,7 +12,7 @@ pub struct Trigger<'t> {
     pub event: Token<'t>,
     /// The condition after `WHEN`, if there is one.
     pub when: Vec<Token<'t>>,
-    body: Vec<Token<'t>>,
+    statements: Vec<Vec<Token<'t>>>,
 }
 
 /// A write to one column in a trigger.
@@ -28,7 +28,7 @@ pub struct Assignment<'t> {
 }
 
 impl<'t> Trigger<'t> {
-    pub fn parse(row: &'t SchemaRow) -> Option<Trigger<'t>> {
+    pub fn parse(row: &'t SchemaRow, schema: &Schema) -> Option<Trigger<'t>> {
         let all = tokens(row.sql.as_deref().filter(|_| row.kind == "trigger")?)?;
         let verbs = ["insert", "update", "delete", "replace", "select", "with", "values"];
         let begin = all.windows(2).position(|pair| pair[0].is("begin") && pair[1].is_any(&verbs))?;
@@ -36,14 +36,20 @@ impl<'t> Trigger<'t> {
             table: row.table_name.to_ascii_lowercase(),
             event: *all.iter().find(|token| token.is_any(&verbs[..3]))?,
             when: split_once(&all[..begin], "when").1.to_vec(),
-            body: all[begin + 1..].to_vec(),
+            statements: all[begin + 1..]
+                .split(|token| token.is_sign(";"))
+                .map(|sql| as_update(sql, schema).unwrap_or_else(|| sql.to_vec()))
+                .collect(),
         })
     }
 
     /// Returns the assignments that compute a value from its old one, or aggregate other rows.
     pub fn counting(&'t self, schema: &'t Schema) -> impl Iterator<Item = Assignment<'t>> {
-        let statements = self.body.split(|token| token.is_sign(";"));
-        statements.filter_map(|statement| self.assignments(statement, schema)).flatten().filter(Assignment::counts)
+        self.statements
+            .iter()
+            .filter_map(|statement| self.assignments(statement, schema))
+            .flatten()
+            .filter(Assignment::counts)
     }
 
     fn assignments(&'t self, statement: &'t [Token<'t>], schema: &'t Schema) -> Option<Vec<Assignment<'t>>> {
@@ -138,6 +144,37 @@ impl<'t> Assignment<'t> {
             _ => None,
         })
     }
+}
+
+/// Rewrites `REPLACE INTO t VALUES (K, coalesce((SELECT n FROM t WHERE k = K), 0) + X)`, with which
+/// sqlite-utils counts, as `UPDATE t SET n = n + X WHERE k = K`.
+fn as_update<'t>(statement: &[Token<'t>], schema: &Schema) -> Option<Vec<Token<'t>>> {
+    let ([.., verb], [name, keyword, _, row @ .., _]) = split_once(statement, "into") else { return None };
+    let table = schema.table(&name.unquoted()).filter(|_| verb.is("replace") && keyword.is("values"))?;
+    let [[key], value] = Vec::from_iter(split(row, |token| token.is_sign(",")))[..] else { return None };
+    let [id, count] = &table.columns[..] else { return None };
+    let expected = [
+        "coalesce",
+        "(",
+        "(",
+        "select",
+        &count.name,
+        "from",
+        &table.name,
+        "where",
+        &id.name,
+        "=",
+        &key.unquoted(),
+        ")",
+        ",",
+        "0",
+        ")",
+    ];
+    let (old, amount) = value.split_at_checked(expected.len())?;
+    let [_, _, _, _, column, _, _, condition @ .., _, _, _, _] = old else { return None };
+    let [update, set, equals] = tokens("UPDATE SET =")?[..] else { return None };
+    let is_match = old.iter().zip(expected).all(|(token, text)| token.unquoted().eq_ignore_ascii_case(text));
+    is_match.then(|| [&[update, *name, set, *column, equals, *column], amount, condition].concat())
 }
 
 /// Returns true if the tokens have a query that aggregates rows.

@@ -43,7 +43,7 @@ pub enum Method {
 impl Counter {
     /// Returns the counters by the lower-case names of their tables and columns.
     pub fn all(schema: &Schema) -> BTreeMap<(String, String), Counter> {
-        let triggers: Vec<_> = schema.rows.iter().filter_map(|row| Trigger::parse(row)).collect();
+        let triggers: Vec<_> = schema.rows.iter().filter_map(|row| Trigger::parse(row, schema)).collect();
         let mut columns = BTreeMap::<_, Vec<_>>::new();
         for write in triggers.iter().flat_map(|trigger| trigger.counting(schema)) {
             columns.entry((write.table.name.to_ascii_lowercase(), write.column.clone())).or_default().push(write);

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maniac_changeset::Op;
+use maniac_history::schema_of;
 use maniac_history::settings::Settings;
-use maniac_sqlite_format::{Database, Schema, Table, TableKind, full_payload};
+use maniac_sqlite_format::{Database, Schema, Table, TableKind, full_payload, has_keyword};
 use maniac_store::Snapshot;
 
 use crate::error::Result;
@@ -104,6 +105,13 @@ impl RowsById {
         let Some(database) = Database::open(&self.snapshot)? else { return Ok(None) };
         let Some((page, index)) = database.seek(self.table.root, id)? else { return Ok(None) };
         Ok(Some(full_payload(&database, &page.cell(index)?)?.to_vec()))
+    }
+
+    /// Returns true if the table has a unique key beside its id.
+    pub fn has_unique_key(&self) -> Result<bool> {
+        let schema = schema_of(&self.snapshot)?;
+        let mut objects = schema.rows.iter().filter(|row| row.table_name.eq_ignore_ascii_case(&self.table.name));
+        Ok(objects.any(|row| row.kind == "index" && row.sql.as_ref().is_none_or(|sql| has_keyword(sql, "unique"))))
     }
 
     /// Clears the ids that have no row.

@@ -11,6 +11,7 @@ use crate::apply::{constraints, virtual_tables};
 use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
 use crate::planner::plan_relocation;
+use crate::rules::Rules;
 use crate::search;
 
 /// Rows pass through ids from here on, so that they can exchange theirs. A REAL holds them exactly.
@@ -19,22 +20,23 @@ const TEMPORARY_IDS: i64 = (1 << 52) + (1 << 51);
 const BATCH: usize = 500;
 
 /// Returns a draft in which the rows have moved.
-pub fn relocated(snapshot: &Snapshot, ids: &NewIds) -> Result<Snapshot> {
+pub fn relocated(snapshot: &Snapshot, ids: &NewIds, rules: &Rules) -> Result<Snapshot> {
     if ids.is_empty() {
         return Ok(snapshot.clone());
     }
     edit_draft(snapshot, |db| {
         let _guard = SettingsGuard::new(db)?;
-        relocate(db, snapshot, ids)
+        relocate(db, snapshot, ids, rules)
     })
 }
 
 /// Moves rows in a connection that has the content of `snapshot`, and runs no triggers.
-pub fn relocate(db: &Connection, snapshot: &Snapshot, ids: &NewIds) -> Result<()> {
+pub fn relocate(db: &Connection, snapshot: &Snapshot, ids: &NewIds, rules: &Rules) -> Result<()> {
     if ids.is_empty() {
         return Ok(());
     }
-    let (mut plan, columns) = plan_relocation(snapshot, &constraints::read(db)?, ids.rows().collect())?;
+    let (mut plan, columns) =
+        plan_relocation(snapshot, &constraints::read(db, snapshot, rules)?, ids.rows().collect())?;
     search::update::begin(db, &plan.searches)?;
     for (table, ids) in ids.tables() {
         let failed = |error| HostError::from(error).context(format!("cannot give rows of {table} their new ids"));

@@ -35,6 +35,7 @@ pub fn replaced(ledger: &Ledger, [base, side]: [&Node; 2], table: &str, updated:
 /// rows with their ids. Such a reference is in no difference if the base's row has it too.
 pub fn add_children(
     [base, side]: [&Snapshot; 2],
+    rules: &Rules,
     parents: &BTreeSet<(String, i64)>,
     found: &mut BTreeMap<String, BTreeSet<i64>>,
 ) -> Result<()> {
@@ -42,7 +43,7 @@ pub fn add_children(
         return Ok(());
     }
     let db = to_snapshot(side)?;
-    for ForeignKey { child, parent, columns, .. } in ForeignKey::all(&db, "main")? {
+    for ForeignKey { child, parent, columns, .. } in rules.foreign_keys(&db, &*schema_of(side)?)? {
         let (Some(old), Some(new), [(from, _)]) =
             (RowsById::open(base, &child)?, RowsById::open(side, &child)?, &columns[..])
         else {

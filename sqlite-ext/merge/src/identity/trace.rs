@@ -65,6 +65,25 @@ fn moved(ids: &Ids, changes: &BTreeMap<i64, Option<i64>>) -> Ids {
     ids.iter().map(|id| changes.get(&(*id)?).copied().unwrap_or(id.filter(|id| !taken.contains(id)))).collect()
 }
 
+/// Returns the seemingly updated ids to which one transaction has moved other rows, as an
+/// application does that closes the gaps in its ids. Only a unique key proves that equal values
+/// are the same row.
+fn overwritten([before, after]: [&RowsById; 2], mut vacated: Vec<i64>, updated: &[i64]) -> Result<Vec<i64>> {
+    let (mut by_content, mut found) = (HashMap::new(), Vec::new());
+    if !before.has_unique_key()? {
+        return Ok(found);
+    }
+    for &id in updated {
+        by_content.extend(after.record(id)?.map(|record| (checksum(&record), id)));
+    }
+    while let Some(old) = vacated.pop() {
+        let new = before.record(old)?.and_then(|record| by_content.remove(&checksum(&record)));
+        vacated.extend(new);
+        found.extend(new);
+    }
+    Ok(found)
+}
+
 /// Passes `visit` the transactions of a branch after one version up to another. Stops without an
 /// error where the log is pruned, or the branch dropped.
 pub fn read_log(
@@ -221,12 +240,19 @@ impl<'t> Tracer<'t> {
         let (mut found, rows) = (Vec::new(), |version| self.rows_at(any, (version, entry.branch)));
         if !entry.derived && entry.references.is_none() && entry.schema.is_empty() {
             each(&entry.changeset, |header, change| {
-                if change.op != Op::Update && header.name == self.table {
-                    found.extend(
-                        integer_key(&header, &change).filter(|id| wanted.contains(id)).map(|id| (change.op, id)),
-                    );
+                if header.name == self.table {
+                    found.extend(integer_key(&header, &change).map(|id| (change.op, id)));
                 }
             })?;
+            let [deleted, updated] = [Op::Delete, Op::Update]
+                .map(|kind| Vec::from_iter(found.iter().filter(|(op, _)| *op == kind).map(|(_, id)| *id)));
+            if !deleted.is_empty()
+                && updated.iter().any(|id| wanted.contains(id))
+                && let (Some(before), Some(after)) = (rows(entry.base)?, rows(entry.version)?)
+            {
+                found.extend(overwritten([&before, &after], deleted, &updated)?.into_iter().map(|id| (Op::Delete, id)));
+            }
+            found.retain(|(op, id)| *op != Op::Update && wanted.contains(id));
         } else if let (Some(before), Some(after)) = (rows(entry.base)?, rows(entry.version)?) {
             for &id in wanted {
                 let exists = after.has(id)?;

@@ -62,7 +62,7 @@ impl LaterWrites {
         let mut writes = LaterWrites {
             wanted: KeyFilter::with_capacity(2 * changes.rows() + increments.rows()),
             rows: HashMap::new(),
-            reused: ReusedKeys::new(theirs, &schemas.theirs)?,
+            reused: ReusedKeys::new(theirs, &schemas.theirs, &Default::default())?,
             aliases: HashMap::new(),
             records_writes: false,
             records_amounts: changes.rows() == 0 && !scope.is_confirmed,

@@ -177,7 +177,7 @@ fn plan_from(
     }
     if scope.is_none() {
         let (here, there) = ((&our_changes, ours, &*schemas.ours), (&their_changes, theirs, &*schemas.theirs));
-        plan.shared_updates = [shared_updates::find(here, there)?, shared_updates::find(there, here)?];
+        plan.shared_updates = [shared_updates::find(rules, here, there)?, shared_updates::find(rules, there, here)?];
     }
     let edited = Edited {
         columns_here: WrittenColumns::read(&our_changes, &schemas.ours)?,

@@ -10,6 +10,7 @@ use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
 
 use crate::error::Result;
+use crate::rules::Rules;
 
 /// A table's name, and the encoded key of a row.
 pub type RowId = (String, Vec<u8>);
@@ -22,12 +23,14 @@ pub struct ReusedKeys {
 }
 
 impl ReusedKeys {
-    pub fn new(snapshot: &Snapshot, schema: &Schema) -> Result<ReusedKeys> {
+    pub fn new(snapshot: &Snapshot, schema: &Schema, rules: &Rules) -> Result<ReusedKeys> {
         let mut keys = ReusedKeys { references: HashMap::new(), deleted: HashMap::new() };
-        if !schema.tables.iter().any(|table| has_keyword(&table.sql, "references")) {
+        if rules.references(schema).next().is_none()
+            && !schema.tables.iter().any(|table| has_keyword(&table.sql, "references"))
+        {
             return Ok(keys);
         }
-        for ForeignKey { child, parent, columns, .. } in ForeignKey::all(&to_snapshot(snapshot)?, "main")? {
+        for ForeignKey { child, parent, columns, .. } in rules.foreign_keys(&to_snapshot(snapshot)?, schema)? {
             if let ([(from, Some(to))], Some(child), Some(parent)) =
                 (&columns[..], schema.table(&child), schema.table(&parent))
                 && parent.rowid_alias.is_some_and(|id| parent.columns[id].name.eq_ignore_ascii_case(to))

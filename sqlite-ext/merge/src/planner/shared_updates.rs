@@ -11,6 +11,7 @@ use super::key::integer_key;
 use super::reused_keys::{ReusedKeys, RowId};
 use crate::error::Result;
 use crate::key_filter::KeyFilter;
+use crate::rules::Rules;
 use crate::spool::Spool;
 
 /// The changes of a side, its snapshot and its schema.
@@ -23,6 +24,7 @@ fn row_id(header: &TableHeader<'_>, change: &Change<'_>) -> RowId {
 /// Returns the ids of the first side's updated rows, by table, if the second side changes them,
 /// refers to them, or takes away their new parent.
 pub fn find(
+    rules: &Rules,
     (own, snapshot, schema): Side<'_>,
     (other, its_snapshot, its_schema): Side<'_>,
 ) -> Result<BTreeMap<String, BTreeSet<i64>>> {
@@ -35,7 +37,8 @@ pub fn find(
     if tables.is_empty() || other.rows() == 0 {
         return Ok(shared);
     }
-    let (own_keys, other_keys) = (ReusedKeys::new(snapshot, schema)?, ReusedKeys::new(its_snapshot, its_schema)?);
+    let (own_keys, other_keys) =
+        (ReusedKeys::new(snapshot, schema, rules)?, ReusedKeys::new(its_snapshot, its_schema, rules)?);
     let (mut filter, mut changed, mut referenced) =
         (KeyFilter::with_capacity(own.rows()), HashMap::new(), HashSet::new());
     own.for_each(&mut |header, change| {

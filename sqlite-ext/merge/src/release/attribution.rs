@@ -83,7 +83,7 @@ impl<'e> Attribution<'e> {
         let (mut base, mut unknown) = (heads[self.loser].as_ref().unwrap_or(rows[self.loser]).clone(), Vec::new());
         for (n, value) in base.values.iter_mut().enumerate() {
             let [ours, theirs] = heads.each_ref().map(|head| head.as_ref().map(|head| &head.values[n]));
-            match shared.base_value(n) {
+            match shared.hidden_edit(n)?.or_else(|| shared.base_value(n)) {
                 Some(known) => *value = known,
                 None if ours == theirs && rows[OURS].values[n] != rows[THEIRS].values[n] => {}
                 None => unknown.push(n),

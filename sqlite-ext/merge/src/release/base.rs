@@ -6,8 +6,8 @@ use maniac_changeset::Target;
 use maniac_history::schema_of;
 use maniac_history::settings::Settings;
 use maniac_sqlite_format::{ModuleCall, Schema, SchemaRow, Table, TableKind, quote_identifier};
+use maniac_sqlite_host::edit_draft;
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_sqlite_host::{ForeignKey, edit_draft};
 use maniac_store::Snapshot;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_DEFENSIVE, SQLITE_DBCONFIG_ENABLE_TRIGGER};
@@ -37,7 +37,7 @@ pub fn upgraded_base(
     let evidence = &Evidence {
         base: to_snapshot(base)?,
         differences: changes(&sides[OURS].snapshot, &sides[THEIRS].snapshot)?.0,
-        foreign_keys: ForeignKey::all(&sides[OURS].upgraded, "main")?,
+        foreign_keys: rules.foreign_keys(&sides[OURS].upgraded, schema)?,
         lasting: lasting.map(|table| table.name.to_ascii_lowercase()).collect(),
         sides,
         schema,

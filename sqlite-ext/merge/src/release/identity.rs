@@ -49,7 +49,7 @@ impl Stamp {
             Value::Real(number) => number.to_string(),
             value => value.as_str().unwrap_or_default().to_owned(),
         };
-        let name = ["app", column].into_iter().filter_map(get).map(text).collect::<Vec<_>>().join(".");
+        let name = ["app", "migration_set", column].into_iter().filter_map(get).map(text).collect::<Vec<_>>().join(".");
         let is = |column, number| get(column) == Some(Value::Integer(number));
         if get("rolled_back_at").is_some_and(|time| !time.is_null()) {
             return;

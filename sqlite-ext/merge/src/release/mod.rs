@@ -60,7 +60,8 @@ impl Releases {
         } else if there == old || there.stamp.is_older_than(&here.stamp) {
             "Run the application's migrations on the clone that pushed last, or on a new clone, and push from there"
         } else {
-            "Bring this clone and the one that pushed last to the same release, and push from there"
+            "Bring this clone and the one that pushed last to the same release, and push from there (if they \
+             change their schemas independently, give the option 'merge schemas' instead)"
         };
         Err(MergeError::UpgradeFirst { difference, remedy })
     }

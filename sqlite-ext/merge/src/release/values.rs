@@ -1,12 +1,14 @@
 //! Derives the value that a column would have in the upgraded base.
 
 use maniac_base::Value;
+use maniac_changeset::Target;
 
 use super::edits::{Edit, Tie};
 use super::generated::{Generated, look_generated};
-use super::row::{Cell, Row};
+use super::row::{Cell, Layout, Row};
 use super::side::{OURS, THEIRS};
 use super::table::{Comparison, Versions};
+use crate::error::Result;
 use crate::rules::Rule;
 
 /// Shorter texts and smaller numbers are too often equal by chance.
@@ -65,6 +67,24 @@ impl SharedRow<'_> {
         let is_edit = self.versions.edits[changed].iter().any(|edit| edit.row.values.contains(values[changed]));
         let is_stale = !is_generated && !is_edit && evidence.sides[1 - changed].edits.has_removed(values[changed]);
         (!is_stale).then(|| values[1 - changed].clone())
+    }
+
+    /// An upgrade may have moved our edited value to a new table, under an id that means another
+    /// row on their side. Returns an id that neither side has then, so that both count as changed.
+    pub fn hidden_edit(&self, n: usize) -> Result<Option<Cell>> {
+        let (layout, evidence, key) = (&self.table.layout, self.table.evidence, &self.rows[OURS].values[n..=n]);
+        if let (Some(table), [Value::Integer(id)]) = (&layout.parents[n], key)
+            && key[0] == self.rows[THEIRS].values[n]
+            && !layout.key.contains(&n)
+            && !evidence.lasting.contains(&table.to_ascii_lowercase())
+            && self.may_be_lost(OURS, &layout.columns[n])
+            && let Some(parent) = Layout::new(evidence.schema, Target { table, null_key: false }, &[])
+            && parent.key.len() == 1
+        {
+            let [ours, theirs] = evidence.sides.each_ref().map(|side| parent.read(&side.upgraded, key));
+            return Ok((ours? != theirs?).then_some(Value::Integer(!id)));
+        }
+        Ok(None)
     }
 
     /// Returns the value before all edits, if neither upgrade has changed the column in this row.

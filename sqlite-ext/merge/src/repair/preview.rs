@@ -42,7 +42,7 @@ impl Preview {
         repair.options.scope.get_or_insert_default().is_script = is_script;
         let (sides, policy) = (Sides::new(repair.source(), ours.clone(), &repair.options)?, repair.options.policy);
         let mut plan = sides.plan(policy, &HashSet::new())?;
-        let misplaced = misplaced(&to_snapshot(ours)?, &sides.theirs, &plan, policy)?;
+        let misplaced = misplaced(&to_snapshot(ours)?, [ours, &sides.theirs], &plan, policy)?;
         plan.refusals.extend(misplaced);
         let applied = planned(&plan, policy);
         if policy == Policy::Theirs {

@@ -48,7 +48,7 @@ impl Integrity<'_> {
     /// Resolves the violations that `changes` have caused. `Abort` only lists them.
     pub fn restore(&self, changes: &Spool, rejected: &Rejected, applied: &mut Applied) -> Result<()> {
         let Integrity { db, plan, policy, .. } = *self;
-        let model = Model::read(db, &plan.tables)?;
+        let model = Model::read(db, &plan.tables, &plan.rules)?;
         let (merged, mut suspects) = (State::new(db), Suspects::default());
         for relation in plan.overwritten.iter().filter_map(|table| model.relation(table)) {
             suspects.add_table(&model, relation);

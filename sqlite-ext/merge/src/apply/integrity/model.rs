@@ -8,6 +8,7 @@ use maniac_sqlite_host::{ForeignKey, ReferentialAction};
 use rusqlite::{Connection, Result};
 
 use crate::planner::rowid_name;
+use crate::rules::Rules;
 
 const UNIQUE_TERMS: &str = "SELECT (SELECT sql FROM main.sqlite_schema WHERE type = 'index' AND name = i.name \
      AND (i.partial OR x.name ISNULL)), x.seqno, x.name, x.coll \
@@ -52,18 +53,21 @@ pub struct Reference {
     pub to: Vec<usize>,
     pub on_delete: ReferentialAction,
     pub on_update: ReferentialAction,
+    /// True if only a merge rule declares the key, so that the application may violate it.
+    pub is_rule: bool,
 }
 
 impl Model {
     /// Leaves out the foreign keys whose parent table or parent columns do not exist.
-    pub fn read(db: &Connection, schema: &Schema) -> Result<Model> {
+    pub fn read(db: &Connection, schema: &Schema, rules: &Rules) -> Result<Model> {
         let (mut model, mut terms) =
             (Model { relations: BTreeMap::new(), references: Vec::new() }, db.prepare(UNIQUE_TERMS)?);
         for table in schema.tables.iter().filter(|table| table.kind == TableKind::Ordinary) {
             model.relations.insert(table.name.to_ascii_lowercase(), Relation::read(table, &mut terms)?);
         }
-        for key in ForeignKey::all(db, "main")? {
-            let Some(reference) = model.reference(&key) else {
+        let declared = ForeignKey::all(db, "main")?.into_iter().map(|key| (key, false));
+        for (key, is_rule) in declared.chain(rules.references(schema).map(|key| (key, true))) {
+            let Some(reference) = model.reference(&key, is_rule) else {
                 tracing::warn!(table = key.child, parent = key.parent, "cannot check an invalid foreign key");
                 continue;
             };
@@ -76,12 +80,12 @@ impl Model {
         Ok(model)
     }
 
-    fn reference(&self, key: &ForeignKey) -> Option<Reference> {
+    fn reference(&self, key: &ForeignKey, is_rule: bool) -> Option<Reference> {
         let (child, parent) = (&self.relation(&key.child)?.table, &self.relation(&key.parent)?.table);
         let pairs = key.columns.iter().map(|(from, to)| position(child, from).zip(position(parent, to.as_ref()?)));
         let (from, to) = pairs.collect::<Option<_>>()?;
         let (id, child, parent) = (self.references.len(), child.name.clone(), parent.name.clone());
-        Some(Reference { id, child, parent, from, to, on_delete: key.on_delete, on_update: key.on_update })
+        Some(Reference { id, child, parent, from, to, on_delete: key.on_delete, on_update: key.on_update, is_rule })
     }
 
     pub fn relation(&self, name: &str) -> Option<&Relation> {

@@ -30,7 +30,8 @@ impl<'m> Resolver<'m> {
     /// Lists the new orphans as unresolved conflicts.
     pub fn list_orphans(&mut self, orphans: &[Orphan<'m>]) -> Result<()> {
         for orphan in orphans {
-            if !self.is_orphan_on(Side::Ours, orphan)? {
+            let is_tolerated = orphan.key.is_rule && self.is_orphan_on(Side::Theirs, orphan)?;
+            if !is_tolerated && !self.is_orphan_on(Side::Ours, orphan)? {
                 self.conflicts.push(conflict(orphan));
             }
         }
@@ -63,7 +64,7 @@ impl<'m> Resolver<'m> {
                     tolerated.insert(id);
                     let reason = Some("the row violates its foreign key in the source too, and is kept".into());
                     let kept = Conflict { reason, resolution: Resolution::Replaced, ..conflict(&orphan) };
-                    self.conflicts.extend(lists_theirs.then_some(kept));
+                    self.conflicts.extend((lists_theirs && !orphan.key.is_rule).then_some(kept));
                 } else {
                     self.suspects.add_orphan(&orphan);
                     orphans.push(orphan);

@@ -1,10 +1,13 @@
 //! Predicts from a schema and its rules which tables will conflict when several clones write.
 
+mod references;
+
 use maniac_history::schema_of;
-use maniac_sqlite_format::{Schema, Table, TableKind};
+use maniac_sqlite_format::{Affinity, Schema, Table, TableKind};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
 
+use self::references::Parents;
 use crate::apply::constraints;
 use crate::bookkeeping::is_bookkeeping;
 use crate::counters::Counters;
@@ -35,12 +38,15 @@ pub fn sync_check(snapshot: &Snapshot) -> Result<Vec<SyncWarning>> {
     let (schema, rules) = (schema_of(snapshot)?, Rules::read(snapshot)?);
     let unchanged = Default::default();
     let mut check = Check {
-        constraints: constraints::read(&to_snapshot(snapshot)?)?,
+        constraints: constraints::read(&to_snapshot(snapshot)?, snapshot, &rules)?,
         counters: Counters::find([&schema; 3], [&unchanged; 2], &rules),
         rules: &rules,
         warnings: Vec::new(),
     };
-    for table in schema.tables.iter().filter(|table| is_application_table(table) && !rules.is_local(&table.name)) {
+    let tables = Vec::from_iter(schema.tables.iter().map(AsRef::as_ref).filter(|table| is_application_table(table)));
+    let parents = Parents::new(&tables);
+    tables.iter().for_each(|table| check.references(table, &parents));
+    for table in tables.iter().filter(|table| !rules.is_local(&table.name)) {
         check.primary_key(table);
         check.unique_keys(table);
         check.columns(table);
@@ -61,7 +67,7 @@ fn is_time_of_change(column: &str) -> bool {
 }
 
 fn declaration(target: &str, rule: &Rule) -> String {
-    format!("SELECT maniac_merge_rule('{}', '{rule}')", target.replace('\'', "''"))
+    format!("SELECT maniac_merge_rule('{}', '{}')", target.replace('\'', "''"), rule.to_string().replace('\'', "''"))
 }
 
 struct Check<'c> {
@@ -76,18 +82,42 @@ impl Check<'_> {
         self.warnings.push(SyncWarning { target: target.into(), problem: problem.into(), remedy: remedy.into() });
     }
 
+    fn is_reference(&self, table: &Table, column: usize) -> bool {
+        let name = (table.name.to_ascii_lowercase(), table.columns[column].name.to_ascii_lowercase());
+        self.constraints.foreign_keys.iter().any(|key| key.child == name)
+    }
+
+    fn references(&mut self, table: &Table, parents: &Parents<'_>) {
+        for (n, column) in table.changeset_columns() {
+            if !matches!(column.affinity, Affinity::Text | Affinity::Real)
+                && let Some(parent) = parents.guess(&table.name, &column.name)
+                && parent.rowid_alias.is_some_and(|id| parent.name != table.name || id != n)
+                && !self.rules.is_local(&parent.name)
+                && !self.is_reference(table, n)
+                && !self.counters.has(&table.name, &column.name)
+            {
+                let (target, parent) = (format!("{}.{}", table.name, column.name), &parent.name);
+                let problem = format!("It has no foreign key, so it will not follow a row of {parent} to another id.");
+                let rule = declaration(&target, &Rule::References(parent.clone()));
+                self.warn(&target, &problem, &format!("If it holds such ids, run {rule}."));
+            }
+        }
+    }
+
     fn primary_key(&mut self, table: &Table) {
         if self.rules.renumbers(&table.name) {
             return;
         }
         let renumber = declaration(&table.name, &Rule::Renumber);
-        let is_reference = |id: usize| {
-            let name = (table.name.to_ascii_lowercase(), table.columns[id].name.to_ascii_lowercase());
-            self.constraints.foreign_keys.iter().any(|key| key.child == name)
-        };
-        if table.rowid_alias.is_some_and(|id| !is_reference(id)) {
+        if table.rowid_alias.is_some_and(|id| !self.is_reference(table, id)) {
             let remedy = format!("Use UUIDs or, if only foreign keys hold the ids, run {renumber}.");
             self.warn(&table.name, "Two clones give their new rows the same id.", &remedy);
+        } else if let [part] = &table.key[..]
+            && table.columns[part.column].affinity == Affinity::Integer
+            && !self.is_reference(table, part.column)
+        {
+            let remedy = "Use UUIDs, or a range of ids for each clone. Only an INTEGER PRIMARY KEY can be renumbered.";
+            self.warn(&table.name, "Two clones can give their new rows the same id.", remedy);
         }
     }
 
