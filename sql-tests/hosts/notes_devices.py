@@ -208,11 +208,14 @@ def check_result(simulation, devices):
     # Where SQLite reuses ids, two devices that keep a deleted note each keep their own copy.
     copies = words(rows(db, "SELECT name FROM notes GROUP BY name HAVING count(*) > 1"))
     assert copies <= (simulation.deleted & words(conflicts) if simulation.key == KEYS[2] else set()), copies
+    index = collections.defaultdict(set)
     for rowid, name, text, views in rows(db, "SELECT rowid, name, title || body, views FROM notes"):
         # A note that was deleted and then restored by a policy lacks the views of the deleting device.
         assert views == simulation.views[name] or name in simulation.deleted, (name, views, simulation.views[name])
         for word in text.split():
-            assert rows(db, "SELECT rowid FROM search(?)", word) == [(rowid,)]
+            index[word].add((rowid,))
+    for word in simulation.written:
+        assert set(rows(db, "SELECT rowid FROM search(?)", word)) == index[word], word
     return collections.Counter(conflict[0] for conflict in conflicts)
 
 
