@@ -62,7 +62,8 @@ impl Snapshots<'_> {
     pub fn compact(&self, tracking: &Tracking) -> Result<u64> {
         let (bucket, should_continue) = (&self.0.location.bucket, self.0.should_continue);
         let (mut sequence, mut version) = self.current()?;
-        let listed = bucket.list(should_continue)?;
+        // The names of commits sort first, so this omits only those that the snapshot includes.
+        let listed = bucket.list_after(Some(&commit_name(sequence)), should_continue)?;
         let mut header = Header { is_snapshot: true, ..self.0.header(&tracking.snapshot, tracking.position, 0) };
         let (data, mut cost) = (self.0.measure(&tracking.snapshot, header)?, self.cost(&listed, sequence)?);
         if 100 * cost > MAX_COST_PERCENT * data && sequence < tracking.commits() {

@@ -468,8 +468,24 @@ impl Bucket {
 
     /// Lists all objects under the prefix.
     pub fn list(&self, should_continue: ShouldContinue<'_>) -> Result<Vec<ListedObject>, RemoteError> {
-        let (storage, prefix) = (self.storage(), self.location.prefix.clone());
-        let list = async move { storage.list(Some(&prefix)).try_collect::<Vec<_>>().await };
+        self.list_after(None, should_continue)
+    }
+
+    /// Lists the objects whose names sort after `name`, or all objects without one.
+    pub fn list_after(
+        &self,
+        name: Option<&str>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Vec<ListedObject>, RemoteError> {
+        let (storage, prefix, offset) =
+            (self.storage(), self.location.prefix.clone(), name.map(|name| self.path(name)));
+        let list = async move {
+            let objects = match offset {
+                Some(offset) => storage.list_with_offset(Some(&prefix), &offset),
+                None => storage.list(Some(&prefix)),
+            };
+            objects.try_collect::<Vec<_>>().await
+        };
         let listed = self.wait("listing object storage", list, should_continue)?;
         let listed = listed.map_err(|error| self.failed("listing", "", &error))?;
         let named = listed.into_iter().filter_map(|object| {
