@@ -204,7 +204,7 @@ def encrypted_pages_are_not_edited():
             commit_pages(f"file:{uri}&branch={branch}", pages)
             if branch == "main":
                 main = pages
-        for call in "maniac_merge('try')", "maniac_reset(1)":
+        for call in "maniac_merge('try')", "maniac_reset(1)", "maniac_push('origin')":
             fails(lambda: run(f"SELECT {call}", uri), "SQLCipher")
         run(f"SELECT maniac_export('{number}.db')", uri)
         assert read(f"{number}.db") == b"".join(main)

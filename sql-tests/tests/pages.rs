@@ -206,7 +206,7 @@ fn the_page_on_migrations() {
 
 #[test]
 fn the_page_on_clones() {
-    assert_eq!(run("docs/clones.md"), 1);
+    assert_eq!(run("docs/clones.md"), 3);
 }
 
 #[test]

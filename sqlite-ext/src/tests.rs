@@ -83,11 +83,12 @@ fn pulls_give_the_results_of_merges_and_record_what_they_resolve() {
         let (db, main) = open(&folder, "ours", "main", ours);
         let location = Location::of(&main.store).unwrap();
         let origin = Origin::open(main.vfs.process(), &main.store, location, &|| true, &|_, _| ()).unwrap();
-        assert_eq!(
-            outcome(&db, maniac_merge::pull(&db, &main, &origin, &options(words))),
-            *expected,
-            "{ours}; {theirs}"
-        );
+        let mut pulled = maniac_merge::pull(&db, &main, &origin, &options(words));
+        if theirs.starts_with("ALTER") || theirs.starts_with("CREATE") {
+            assert!(matches!(pulled, Err(MergeError::UpgradeFirst { .. })), "{theirs}");
+            pulled = maniac_merge::pull(&db, &main, &origin, &options(&format!("{words}, merge schemas")));
+        }
+        assert_eq!(outcome(&db, pulled), *expected, "{ours}; {theirs}");
         assert_eq!(db.prepare("SELECT * FROM maniac_resolved_conflicts").is_ok(), ["ours", "theirs"].contains(words));
     }
 }

@@ -30,6 +30,7 @@ pub use committer::{Committer, StoreCommitter};
 pub use database::{Database, Target};
 pub use error::ConnectionError;
 pub use export::export;
+pub use page_one::check_is_plain;
 pub use page_writer::PageWriter;
 pub use peers::{ConnectionId, Journalled};
 pub use process::Process;

@@ -37,6 +37,14 @@ pub fn is_plain(page: &[u8]) -> bool {
     Header::read(page).and_then(parse).is_ok_and(|root| root.kind().is_table())
 }
 
+/// Checks that a database is empty, or has a header that can be parsed.
+///
+/// # Errors
+/// `OpaqueHeader`, or an error of reading page 1.
+pub fn check_is_plain(pages: &dyn PageSource) -> Result<(), ConnectionError> {
+    if pages.page_count() == 0 { Ok(()) } else { editable(pages).map(drop) }
+}
+
 /// Returns a copy of page 1 that may be edited.
 pub fn editable(pages: &dyn PageSource) -> Result<Vec<u8>, ConnectionError> {
     Some(pages.page(PageNo(1))?.into_owned()).filter(|page| is_plain(page)).ok_or(ConnectionError::OpaqueHeader)

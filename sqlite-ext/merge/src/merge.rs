@@ -25,8 +25,7 @@ use crate::counters::Recounter;
 use crate::error::{MergeError, Result};
 use crate::fast_forward::fast_forward;
 use crate::identity::alignment::{OURS, THEIRS};
-use crate::identity::relocation::relocate;
-use crate::identity::relocation::relocated;
+use crate::identity::relocation::{relocate, relocated};
 use crate::identity::trace::Node;
 use crate::matching::{Identities, Matching};
 use crate::options::{Options, Renumbers};
@@ -76,6 +75,7 @@ impl Source<'_> {
 pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) -> Result<Merged> {
     let (source, ours) = (Source::Branch(source), branch.vfs.snapshot(db)?);
     let (bases, theirs) = source.resolve(&ours)?;
+    maniac_connection::check_is_plain(&theirs)?;
     fast_forward(db, branch, &bases, &ours, &theirs, options)?
         .map_or_else(|| merge_rows(db, branch, source, options), Ok)
 }

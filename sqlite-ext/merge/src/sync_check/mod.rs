@@ -35,6 +35,7 @@ pub struct SyncWarning {
 /// # Errors
 /// `BadRule` or `Host`.
 pub fn sync_check(snapshot: &Snapshot) -> Result<Vec<SyncWarning>> {
+    maniac_connection::check_is_plain(snapshot)?;
     let (schema, rules) = (schema_of(snapshot)?, Rules::read(snapshot)?);
     let unchanged = Default::default();
     let mut check = Check {
