@@ -2,7 +2,7 @@
 
 use maniac_base::{PageNo, PageSource};
 use maniac_connection::has_same_pages;
-use maniac_history::{difference_rows, schema_of};
+use maniac_history::difference_rows;
 use maniac_sqlite_host::Branch;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{MergeBases, Snapshot};
@@ -15,6 +15,7 @@ use crate::identity::ledger::Ledger;
 use crate::options::Options;
 use crate::outcome::Merged;
 use crate::rules::{Rule, Rules};
+use crate::schema_cache::schema_of;
 
 /// A difference of at most this many pages is merged row by row. That takes no longer, and logs a
 /// changeset, which readers need not derive.

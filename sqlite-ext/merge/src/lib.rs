@@ -31,6 +31,7 @@ mod release;
 mod repair;
 mod review;
 mod rules;
+mod schema_cache;
 mod search;
 mod spool;
 mod sync_check;

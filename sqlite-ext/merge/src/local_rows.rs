@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use maniac_base::{PageNo, PageSource};
 use maniac_connection::{BranchWriter, ConnectionError};
+use maniac_history::difference_in_pieces;
 use maniac_history::settings::Settings;
-use maniac_history::{difference_in_pieces, schema_of};
 use maniac_sqlite_format::{Table, quote_identifier};
 use maniac_sqlite_host::private_connection::{to_branch, to_snapshot};
 use maniac_sqlite_host::{Branch, is_refusal};
@@ -24,6 +24,7 @@ use rusqlite::{Connection, params_from_iter};
 use crate::error::{MergeError, Result};
 use crate::planner::rowid_name;
 use crate::rules::Rules;
+use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 const STAGING_BRANCH: &str = "maniac/staging";

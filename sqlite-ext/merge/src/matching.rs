@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use maniac_history::schema_of;
 use maniac_store::{MergeBases, Snapshot};
 
 use crate::conflict::{Conflict, Kind, Policy};
@@ -19,6 +18,7 @@ use crate::identity::reuse;
 use crate::identity::trace::Node;
 use crate::planner::{Constraints, MergePlan, Renumbered};
 use crate::rules::Rules;
+use crate::schema_cache::schema_of;
 use crate::virtual_base::Base;
 use crate::virtual_base::disputes::Disputes;
 

@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, PageSource, Version};
-use maniac_history::schema_of;
 use maniac_sqlite_format::Table;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{Atomic, Branch, Vfs, edit_draft};
@@ -34,6 +33,7 @@ use crate::planner::{Constraints, MergeOptions, MergePlan, merge_plan};
 use crate::release::Releases;
 use crate::review::keep_for_review;
 use crate::rules::Rules;
+use crate::schema_cache::schema_of;
 use crate::virtual_base::{self, Base};
 
 /// The changes that a merge brings into the branch.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use maniac_history::schema_of;
 use maniac_sqlite_host::{Branch, private_connection};
 use maniac_sync::{Location, Origin, SyncError, Tracking};
 use rusqlite::Connection;
@@ -16,6 +15,7 @@ use crate::options::{Options, Renumbers};
 use crate::outcome::Merged;
 use crate::release::milestones;
 use crate::rules::{Rules, bad_rule};
+use crate::schema_cache::schema_of;
 
 /// A sync pulls this often before it gives up, if other clones keep pushing first.
 const MAX_ATTEMPTS: usize = 5;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use maniac_diff::{list_table, match_tables};
-use maniac_history::{HistoryError, Pieces, schema_of};
+use maniac_history::{HistoryError, Pieces};
 use maniac_sqlite_format::{Affinity, Generated, Schema, Table, TableKind, TokenKind, tokens};
 use maniac_sqlite_host::{ForeignKey, ReferentialAction};
 use maniac_store::Snapshot;
@@ -13,6 +13,7 @@ use rusqlite::Connection;
 
 use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
+use crate::schema_cache::schema_of;
 use crate::spool::each;
 
 /// The name of the table that holds the rules.

@@ -1,6 +1,5 @@
 //! Reads the constraints that renumbering needs.
 
-use maniac_history::schema_of;
 use maniac_sqlite_host::ForeignKey;
 use maniac_store::Snapshot;
 use rusqlite::Connection;
@@ -8,6 +7,7 @@ use rusqlite::Connection;
 use crate::error::Result;
 use crate::planner::{Constraints, Reference};
 use crate::rules::Rules;
+use crate::schema_cache::schema_of;
 
 const UNIQUE_KEYS: &str = "SELECT lower(s.name), \
      (SELECT group_concat(lower(ifnull(name, '')), char(31)) FROM main.pragma_index_info(i.name, 'main')) \

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_changeset::Op;
 use maniac_diff::match_tables;
-use maniac_history::schema_of;
 use maniac_sqlite_format::quote_identifier;
 use maniac_store::Snapshot;
 use rusqlite::Connection;
@@ -20,6 +19,7 @@ use super::ledger::{self, Ledger, keep_event, merge_event};
 use super::trace::{Ids, Node, Tracer, is_origin};
 use crate::error::{MergeError, Result};
 use crate::planner::{Renumbered, changes};
+use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// The index of our side in a pair.

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maniac_changeset::Op;
-use maniac_history::schema_of;
 use maniac_history::settings::Settings;
 use maniac_sqlite_format::{Database, Schema, Table, TableKind, full_payload, has_keyword};
 use maniac_store::Snapshot;
 
 use crate::error::Result;
 use crate::planner::{Renumbered, integer_key};
+use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// New ids by old ones, for each table. All rows move at once, so two can exchange their ids.
@@ -89,8 +89,7 @@ pub struct RowsById {
 impl RowsById {
     /// Returns `None` unless the snapshot has the table, with an INTEGER PRIMARY KEY.
     pub fn open(snapshot: &Snapshot, name: &str) -> Result<Option<RowsById>> {
-        let Some(database) = Database::open(snapshot)? else { return Ok(None) };
-        let schema = Schema::read_part(&database, &[], [name])?;
+        let schema = schema_of(snapshot)?;
         let table = tables_with_ids(&schema).find(|table| table.name == name).cloned();
         Ok(table.map(|table| RowsById { snapshot: snapshot.clone(), table }))
     }

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_base::{BranchId, Version};
-use maniac_history::schema_of;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Snapshot, Store};
 use rusqlite::Connection;
 
 use crate::error::Result;
+use crate::schema_cache::schema_of;
 
 const TABLE: &str = "maniac_changed_ids";
 const COLUMNS: &str = "event TEXT, table_name TEXT, old_id INTEGER, new_id INTEGER";

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use maniac_changeset::Op;
-use maniac_history::schema_of;
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::private_connection::{to_branch, to_snapshot};
 use maniac_sqlite_host::{Atomic, Branch, ForeignKey, edit_draft};
@@ -19,6 +18,7 @@ use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
 use crate::planner::changes;
 use crate::rules::Rules;
+use crate::schema_cache::schema_of;
 use crate::spool::each;
 
 /// Returns those of the seemingly updated rows that `side` has deleted.

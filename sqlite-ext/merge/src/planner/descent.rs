@@ -11,13 +11,13 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_changeset::Target;
 use maniac_diff::{TableMatch, match_tables};
-use maniac_history::schema_of;
 use maniac_sqlite_format::{Schema, Table};
 use maniac_store::{Snapshot, VersionRef};
 
 use super::renames::{Rename, is_guessed, prove};
 use super::scan::append_table;
 use crate::error::MergeError;
+use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// A snapshot and its schema.

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use maniac_base::{Value, Version};
 use maniac_changeset::{Change, Op, TableHeader, Target};
 use maniac_diff::match_tables;
-use maniac_history::{columns, difference_in_pieces, row, schema_of, sql_literal};
+use maniac_history::{columns, difference_in_pieces, row, sql_literal};
 use maniac_sqlite_format::{Schema, TableKind};
 use maniac_store::{Snapshot, StoreError};
 
@@ -19,6 +19,7 @@ use super::scope::{Scope, difference};
 use crate::conflict::{Conflict, Kind, Policy};
 use crate::error::Result;
 use crate::key_filter::KeyFilter;
+use crate::schema_cache::schema_of;
 use crate::spool::{Spool, each};
 
 /// The last version that has written a row in each way.

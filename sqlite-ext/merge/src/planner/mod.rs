@@ -50,7 +50,7 @@ mod written_columns;
 use std::collections::{HashMap, HashSet};
 
 use maniac_diff::match_tables;
-use maniac_history::{HistoryError, schema_of};
+use maniac_history::HistoryError;
 use maniac_sqlite_format::{Database, Encoding, Schema, Table};
 use maniac_store::{MergeBases, Snapshot};
 
@@ -76,6 +76,7 @@ use crate::conflict::Policy;
 use crate::counters::Counters;
 use crate::error::MergeError;
 use crate::rules::Rules;
+use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// The choices that a merge is planned with.
@@ -177,7 +178,7 @@ fn plan_from(
     }
     if scope.is_none() {
         let (here, there) = ((&our_changes, ours, &*schemas.ours), (&their_changes, theirs, &*schemas.theirs));
-        plan.shared_updates = [shared_updates::find(rules, here, there)?, shared_updates::find(rules, there, here)?];
+        plan.shared_updates = shared_updates::find(rules, [here, there])?;
     }
     let edited = Edited {
         columns_here: WrittenColumns::read(&our_changes, &schemas.ours)?,

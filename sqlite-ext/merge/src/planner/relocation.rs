@@ -3,7 +3,6 @@
 use std::collections::{HashMap, HashSet};
 
 use maniac_diff::match_tables;
-use maniac_history::schema_of;
 use maniac_store::Snapshot;
 
 use super::lineages::{Schemas, lineages};
@@ -12,6 +11,7 @@ use super::renumbering::{Constraints, feeds, id_column};
 use super::tables::Decision;
 use super::virtual_tables::{Content, SearchInputs, virtual_tables};
 use crate::error::Result;
+use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// For each table with moved rows, the tables and columns that hold its ids.

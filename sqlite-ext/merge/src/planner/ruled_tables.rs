@@ -4,7 +4,6 @@ use std::collections::HashSet;
 
 use maniac_changeset::Target;
 use maniac_diff::match_tables;
-use maniac_history::schema_of;
 use maniac_sqlite_format::Schema;
 use maniac_store::Snapshot;
 
@@ -15,6 +14,7 @@ use super::tables::{Decision, RowsFrom};
 use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
 use crate::rules::{Rules, bad_rule};
+use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// The local tables of a merge, by their lower-case names.

@@ -16,29 +16,43 @@ use crate::spool::Spool;
 
 /// The changes of a side, its snapshot and its schema.
 type Side<'s> = (&'s Spool, &'s Snapshot, &'s Schema);
+type IdsByTable = BTreeMap<String, BTreeSet<i64>>;
 
 fn row_id(header: &TableHeader<'_>, change: &Change<'_>) -> RowId {
     (header.name.to_owned(), change.key(header))
 }
 
-/// Returns the ids of the first side's updated rows, by table, if the second side changes them,
-/// refers to them, or takes away their new parent.
-pub fn find(
-    rules: &Rules,
-    (own, snapshot, schema): Side<'_>,
-    (other, its_snapshot, its_schema): Side<'_>,
-) -> Result<BTreeMap<String, BTreeSet<i64>>> {
+/// Returns the tables with integer ids in which a side has updated rows.
+fn updated_tables((changes, _, schema): Side<'_>) -> BTreeSet<&str> {
     let has_ids = |name: &&str| {
         schema.table(name).is_some_and(|table| table.kind == TableKind::Ordinary && table.rowid_alias.is_some())
     };
-    let updated = own.sections().iter().filter(|section| section.updates > 0);
-    let tables = BTreeSet::from_iter(updated.map(|section| section.header().name).filter(has_ids));
-    let mut shared = BTreeMap::<_, BTreeSet<_>>::new();
-    if tables.is_empty() || other.rows() == 0 {
+    let updated = changes.sections().iter().filter(|section| section.updates > 0);
+    updated.map(|section| section.header().name).filter(has_ids).collect()
+}
+
+/// Returns the ids of each side's updated rows, if the other side changes them, refers to them, or
+/// takes away their new parent.
+pub fn find(rules: &Rules, sides: [Side<'_>; 2]) -> Result<[IdsByTable; 2]> {
+    let ([(here, ours, our_schema), (there, theirs, their_schema)], tables) = (sides, sides.map(updated_tables));
+    if here.rows() == 0 || there.rows() == 0 || tables.iter().all(BTreeSet::is_empty) {
+        return Ok(Default::default());
+    }
+    let our_keys = &ReusedKeys::new(ours, our_schema, rules)?;
+    let their_keys = if our_schema == their_schema { our_keys } else { &ReusedKeys::new(theirs, their_schema, rules)? };
+    let (here, there) = ((here, our_keys), (there, their_keys));
+    Ok([of_side(&tables[0], here, there)?, of_side(&tables[1], there, here)?])
+}
+
+fn of_side(
+    tables: &BTreeSet<&str>,
+    (own, own_keys): (&Spool, &ReusedKeys),
+    (other, other_keys): (&Spool, &ReusedKeys),
+) -> Result<IdsByTable> {
+    let mut shared = IdsByTable::new();
+    if tables.is_empty() {
         return Ok(shared);
     }
-    let (own_keys, other_keys) =
-        (ReusedKeys::new(snapshot, schema, rules)?, ReusedKeys::new(its_snapshot, its_schema, rules)?);
     let (mut filter, mut changed, mut referenced) =
         (KeyFilter::with_capacity(own.rows()), HashMap::new(), HashSet::new());
     own.for_each(&mut |header, change| {

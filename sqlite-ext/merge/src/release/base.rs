@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use maniac_changeset::Target;
-use maniac_history::schema_of;
 use maniac_history::settings::Settings;
 use maniac_sqlite_format::{ModuleCall, Schema, SchemaRow, Table, TableKind, quote_identifier};
 use maniac_sqlite_host::edit_draft;
@@ -24,6 +23,7 @@ use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
 use crate::planner::changes;
 use crate::rules::Rules;
+use crate::schema_cache::schema_of;
 
 /// Returns the upgraded base, and the conflicts about the rows that it may have wrong.
 pub fn upgraded_base(

@@ -4,7 +4,6 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use maniac_base::Value;
 use maniac_changeset::Target;
-use maniac_history::schema_of;
 use maniac_sqlite_format::{Schema, TableKind};
 use maniac_sqlite_host::ForeignKey;
 use maniac_sqlite_host::private_connection::to_snapshot;
@@ -15,6 +14,7 @@ use super::row::{Cell, Layout, Row, encoded};
 use crate::error::Result;
 use crate::planner::changes;
 use crate::rules::Rules;
+use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// The most rows through which the references of an edited row are followed.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use maniac_base::Value;
 use maniac_diff::match_tables;
+use maniac_history::columns;
 use maniac_history::settings::Settings;
-use maniac_history::{columns, schema_of};
 use maniac_sqlite_format::{Schema, SchemaRow, TableKind, has_keyword, same_statement};
 use maniac_store::Snapshot;
 
@@ -14,6 +14,7 @@ use crate::bookkeeping::{is_bookkeeping, migration_column};
 use crate::error::Result;
 use crate::planner::append_table;
 use crate::rules::Rules;
+use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// What the application records about its release.

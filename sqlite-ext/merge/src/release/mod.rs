@@ -23,7 +23,6 @@ mod timeline;
 mod values;
 
 use maniac_base::Version;
-use maniac_history::schema_of;
 use maniac_store::Snapshot;
 
 use self::identity::Release;
@@ -33,6 +32,7 @@ use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
 use crate::planner::{changes, count_rows};
 use crate::rules::Rules;
+use crate::schema_cache::schema_of;
 
 /// What the releases of two sides mean for their merge.
 #[derive(Default)]

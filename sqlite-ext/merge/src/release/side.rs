@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
 use maniac_changeset::{Op, Target};
-use maniac_history::{columns, schema_of};
+use maniac_history::columns;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::sql_value;
 use maniac_store::Snapshot;
@@ -15,6 +15,7 @@ use super::row::Cell;
 use super::timeline::{Period, Phase, Timeline};
 use crate::error::Result;
 use crate::planner::changes;
+use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 pub const OURS: usize = 0;

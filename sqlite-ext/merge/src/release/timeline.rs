@@ -4,13 +4,13 @@ use std::ops::RangeInclusive;
 
 use maniac_base::Version;
 use maniac_changeset::Target;
-use maniac_history::schema_of;
 use maniac_sqlite_format::TableKind;
 use maniac_store::{Snapshot, StoreError, VersionRef};
 
 use super::identity::Release;
 use crate::error::{MergeError, Result};
 use crate::planner::{changes, count_rows};
+use crate::schema_cache::schema_of;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Phase {

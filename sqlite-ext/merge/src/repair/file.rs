@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, PageNo, PageSource};
 use maniac_connection::ConnectionError;
-use maniac_history::schema_of;
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Atomic, Branch, HostError, is_refusal};
 use maniac_store::Store;
@@ -21,6 +20,7 @@ use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
 use crate::merge::{RowMerge, Sides, planned};
 use crate::outcome::Merged;
+use crate::schema_cache::schema_of;
 
 /// The offset in the database header of the number of reserved bytes in each page.
 const RESERVED_BYTES: usize = 20;

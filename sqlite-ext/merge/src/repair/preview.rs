@@ -6,7 +6,7 @@ use std::sync::Arc;
 use maniac_base::Value;
 use maniac_changeset::{Change, Op, TableHeader, Target};
 use maniac_history::relations::{Field, Row, Rows};
-use maniac_history::{JsonObject, TableRow, columns, row, schema_of, sql_literal};
+use maniac_history::{JsonObject, TableRow, columns, row, sql_literal};
 use maniac_sqlite_format::{Schema, TableKind};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
@@ -21,6 +21,7 @@ use crate::error::Result;
 use crate::merge::{Sides, misplaced, planned};
 use crate::outcome::Applied;
 use crate::planner::MergePlan;
+use crate::schema_cache::schema_of;
 use crate::spool::each;
 
 /// The plan of a repair. Constraints are checked only when it is applied.

@@ -2,7 +2,6 @@
 
 mod references;
 
-use maniac_history::schema_of;
 use maniac_sqlite_format::{Affinity, Schema, Table, TableKind};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
@@ -14,6 +13,7 @@ use crate::counters::Counters;
 use crate::error::Result;
 use crate::planner::{Constraints, unmergeable_tables};
 use crate::rules::{Rule, Rules};
+use crate::schema_cache::schema_of;
 
 /// The name of a column with the time of a row's last change has one of these words. The rest of
 /// the name is one of `TIME_AFFIXES`, apart from underscores.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use maniac_changeset::{Change, Op, TableHeader, Target};
-use maniac_history::{columns, row, schema_of, sql_literal};
+use maniac_history::{columns, row, sql_literal};
 use maniac_sqlite_format::{Schema, TableKind, quote_identifier};
 use maniac_sqlite_host::{edit_draft, is_constraint, is_refusal};
 use maniac_store::Snapshot;
@@ -14,6 +14,7 @@ use crate::apply::table::defined;
 use crate::conflict::{Conflict, Kind, Policy};
 use crate::error::Result;
 use crate::planner::changes;
+use crate::schema_cache::schema_of;
 
 const REASON: &str = "the merge bases conflict about this row, and the branches disagree about it";
 
