@@ -223,6 +223,37 @@ def branch_of_a_clone():
         assert_indexed(db)
 
 
+def reused_ids_without_log():
+    for way in "own pull", "second pull", "push", "pull and push":
+        print(way)
+        hub, laptop = clones("CREATE TABLE t(id INTEGER PRIMARY KEY, text, done); INSERT INTO t(text) VALUES ('a'), ('b'), ('old')")
+        laptop.executescript("""UPDATE t SET text = 'A' WHERE id = 1; DELETE FROM t WHERE id = 3; INSERT INTO t(text) VALUES ('new');
+            SELECT maniac_retain(0); SELECT maniac_gc(); SELECT maniac_gc()""")
+        if way in ("second pull", "pull and push"):
+            hub.executescript("UPDATE t SET done = 0 WHERE id = 2; SELECT maniac_push()")
+            call(laptop, "pull")
+        hub.execute("UPDATE t SET done = 1")
+        pusher, puller = (laptop, hub) if "push" in way else (hub, laptop)
+        call(pusher, "push")
+        fails(lambda puller=puller: call(puller, "pull"), "may have deleted row 3")
+        assert rows(puller, "SELECT key FROM maniac_conflicts") == [('{"id":3}',)]
+        assert call(puller, "pull", "ours, dry run")["conflicts"] == 1
+        puller.execute("UPDATE t SET id = 4 WHERE id = 3")
+        call(puller, "pull", "theirs")
+        assert rows(puller, "SELECT text, done FROM t ORDER BY 1") == [("A", 1), ("b", 1), ("new", None), ("old", 1)]
+
+
+def incomplete_index():
+    for module, policy in ("fts4", "ours"), ("fts5", "theirs"):
+        hub, laptop = clones(f"CREATE TABLE t(id INTEGER PRIMARY KEY, text); CREATE VIRTUAL TABLE s USING {module}(text, content='t')")
+        assert rows(hub, "SELECT target FROM maniac_sync_check WHERE problem LIKE 'No trigger%'") == [("s",)]
+        hub.executescript("INSERT INTO t VALUES (1, 'word'); INSERT INTO s(s) VALUES ('rebuild'); SELECT maniac_push()")
+        laptop.execute("INSERT INTO t VALUES (2, 'word')")
+        fails(lambda laptop=laptop: call(laptop, "pull"), "either policy rebuilds it")
+        assert call(laptop, "pull", policy)["conflicts"] == 1
+        assert rows(laptop, "SELECT rowid FROM s WHERE s MATCH 'word'") == [(1,), (2,)]
+
+
 def reused_ids():
     """One side deletes its last row and inserts another, while the other side uses the old row."""
     uses = "UPDATE notes SET a = 'old' WHERE token = 'old'", "INSERT INTO replies VALUES (1, 2, 'old')"

@@ -194,6 +194,35 @@ def automatic_ids():
         b.execute("INSERT INTO search(search) VALUES ('integrity-check')")
 
 
+def lookup_tables():
+    extract = """CREATE TABLE kind(id INTEGER PRIMARY KEY, name UNIQUE); INSERT INTO kind(name) SELECT DISTINCT kind FROM pet;
+        ALTER TABLE pet ADD kind_id REFERENCES kind; UPDATE pet SET kind_id = (SELECT id FROM kind WHERE name = kind);
+        ALTER TABLE pet DROP kind"""
+    setup = "CREATE TABLE pet(id INTEGER PRIMARY KEY, kind); INSERT INTO pet(kind) VALUES ('cat'), ('dog'), ('cat'), ('eel');"
+    edits = [
+        "UPDATE pet SET kind = 'ant' WHERE id = 1;",
+        "UPDATE pet SET kind = 'bee' WHERE id = 3; INSERT INTO pet VALUES (9, 'dog');",
+        "DELETE FROM pet WHERE id = 2;",
+    ]
+    later = "INSERT INTO kind(name) VALUES ('fox'); INSERT INTO pet VALUES (20, last_insert_rowid());"
+    for (first, second), way in itertools.product(itertools.permutations(edits, 2), ["ours", "theirs", "branch"]):
+        print(first, second, way)
+        a, b = devices(setup)
+        if way == "branch":
+            call(b, "branch_create", "dev")
+            a = open_store("b", "dev")
+        a.executescript(first + release(2, extract))
+        b.executescript(second + release(2, extract) + later)
+        if way == "branch":
+            call(b, "merge_rule", "kind", "renumber")
+            call(b, "merge", "dev")
+        else:
+            sync(a)
+            fails(lambda b=b: call(b, "pull"), "numbered its rows differently")
+            assert call(b, "pull", way)["conflicts"] == 1, rows(b, "SELECT * FROM maniac_conflicts")
+        assert_as_plain(b, f"{setup}{first}{second}{extract};{later}", "pet.id, name FROM pet LEFT JOIN kind ON kind_id = kind.id")
+
+
 def bookkeeping():
     for table, columns, row in [
         ("django_migrations", "id INTEGER PRIMARY KEY AUTOINCREMENT, app, name, applied", "NULL, 'shop', {}, random()"),

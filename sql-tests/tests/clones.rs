@@ -78,5 +78,8 @@ fn rows_merge_within_one_release() {
 
 #[test]
 fn an_upgrade_loses_nothing_silently() {
-    run_cases("releases.py", &["unexplained_differences", "automatic_ids", "pruned_history", "branches"]);
+    run_cases(
+        "releases.py",
+        &["unexplained_differences", "automatic_ids", "lookup_tables", "pruned_history", "branches"],
+    );
 }

@@ -101,5 +101,5 @@ fn several_bases_are_merged_into_one() {
 
 #[test]
 fn a_reused_id_is_another_row() {
-    run_cases("merge_identities.py", &["reused_ids", "contested_graphs"]);
+    run_cases("merge_identities.py", &["reused_ids", "reused_ids_without_log", "incomplete_index", "contested_graphs"]);
 }

@@ -14,8 +14,8 @@ use crate::identity::alignment::{Aligner, Alignment, OURS, THEIRS};
 use crate::identity::ids::{NewIds, tables_with_ids};
 use crate::identity::ledger::Ledger;
 use crate::identity::relocation::relocated;
-use crate::identity::reuse;
 use crate::identity::trace::Node;
+use crate::identity::{pruned, reuse};
 use crate::planner::{Constraints, MergePlan, Renumbered};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
@@ -71,9 +71,11 @@ impl Matching {
         base: &Base,
         sides: [&Node; 2],
         keeper: usize,
+        lookup_ids: &NewIds,
     ) -> Result<(Matching, [Snapshot; 3])> {
-        let alignment =
+        let mut alignment =
             Aligner { ledger: &identities.ledger, base: &base.node, sides, keeper }.run(&identities.tables)?;
+        lookup_ids.rows().for_each(|row| alignment.sides[1 - keeper].insert(&row.table, row.old, row.new));
         let [ours, theirs] =
             [OURS, THEIRS].map(|side| relocated(&sides[side].snapshot, &alignment.sides[side], &identities.rules));
         let (aligned, mut disputes) = (relocated(&base.node.snapshot, &alignment.base, &identities.rules)?, None);
@@ -118,6 +120,7 @@ impl Matching {
             replaced.extend(found);
         }
         reuse::explain(&mut plan.conflicts, &replaced);
+        pruned::add_conflicts(&self.base.node, &self.sides, sides, &mut plan)?;
         let (of_rows, of_tables): (Vec<_>, _) = conflicts.into_iter().partition(|conflict| conflict.kind == Kind::Both);
         plan.conflicts.extend(of_rows);
         plan.schema_conflicts.extend(of_tables);

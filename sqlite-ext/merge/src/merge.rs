@@ -190,7 +190,7 @@ impl<'m> Sides<'m> {
         base: &Base,
         nodes: [&Node; 2],
     ) -> Result<Sides<'m>> {
-        let (matching, [newest, ours, theirs]) = Matching::new(identities, base, nodes, OURS)?;
+        let (matching, [newest, ours, theirs]) = Matching::new(identities, base, nodes, OURS, &Default::default())?;
         let bases = MergeBases { newest, others: Vec::new(), pruned: Vec::new(), is_up_to_date: false };
         let mut sides = Sides {
             source: Source::Base,
@@ -218,13 +218,14 @@ impl<'m> Sides<'m> {
         let base = virtual_base::build(&self.bases, &|base, nodes, policy| merge(&identities, base, nodes, policy))?;
         let base = base.inspect(|_| self.bases.others.clear()).unwrap_or_else(|| Base::stored(&self.bases.newest));
         let (stored, policy) = ([&base.node.snapshot, &self.ours, &self.theirs], self.options.policy);
+        let keeper = if self.ours.branch() == BranchId::MAIN && !is_pull { OURS } else { THEIRS };
         self.releases = match is_pull && !self.options.merges_schemas {
             true => Releases::of_pull(stored, policy)?,
-            false => Releases::of_branches(stored, is_pull, policy)?,
+            false => Releases::of_branches(stored, is_pull, keeper, policy)?,
         };
-        let keeper = if self.ours.branch() == BranchId::MAIN && !is_pull { OURS } else { THEIRS };
         let nodes = [&self.ours, &self.theirs].map(Node::stored);
-        let (mut matching, aligned) = Matching::new(&identities, &base, nodes.each_ref(), keeper)?;
+        let (mut matching, aligned) =
+            Matching::new(&identities, &base, nodes.each_ref(), keeper, &self.releases.lookup_ids)?;
         [self.bases.newest, self.ours, self.theirs] = aligned;
         if let Some(upgraded) = &self.releases.base {
             self.bases.newest = relocated(upgraded, &matching.alignment.base, &identities.rules)?;

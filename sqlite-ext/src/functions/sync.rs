@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use maniac_base::{BranchId, duration};
-use maniac_merge::{Options, SyncWarning};
+use maniac_merge::{MergeError, Options, SyncWarning};
 use maniac_sqlite_host::Branch;
-use maniac_sync::{Location, Origin, Transfer};
+use maniac_sync::{Location, Origin, SyncError, Transfer};
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 use rusqlite::functions::Context;
 use rusqlite::{Connection, Result};
@@ -97,13 +97,16 @@ fn start(db: &Connection, interval: Duration, main: Branch, options: Options) ->
     let foreign_keys = db.db_config(SQLITE_DBCONFIG_ENABLE_FKEY)?;
     Location::of(&main.store)?;
     BackgroundThread::spawn("maniac-sync", move |control| {
+        let mut has_failed = false;
         while control.should_continue() {
             let error = maniac_merge::sync(&main, &options, foreign_keys, &|| control.should_continue()).err();
-            if let Some(error) =
-                error.as_ref().filter(|_| control.should_continue() && control.last_error.lock().is_none())
-            {
+            let is_race = matches!(error, Some(MergeError::Sync(SyncError::PullFirst { .. })));
+            if is_race {
+                tracing::debug!("another clone has pushed first; retrying");
+            } else if let Some(error) = error.as_ref().filter(|_| control.should_continue() && !has_failed) {
                 tracing::error!(kind = ?error.kind(), "a background sync failed; retrying");
             }
+            has_failed = error.is_some() && !is_race;
             *control.last_error.lock() = error.map(|error| VfsError::from(error).labelled());
             control.sleep(interval);
         }

@@ -15,7 +15,8 @@ use maniac_store::Snapshot;
 use rusqlite::Connection;
 
 use super::ids::{NewIds, RowsById, changed_ids, tables_with_ids};
-use super::ledger::{self, Ledger, keep_event, merge_event};
+use super::ledger::{self, Ledger, RecordKey, keep_event, merge_event};
+use super::pruned::doubtful_ids;
 use super::trace::{Ids, Node, Tracer, is_origin};
 use crate::error::{MergeError, Result};
 use crate::planner::{Renumbered, changes};
@@ -38,6 +39,8 @@ pub struct Alignment {
     /// The rows that the origin has deleted from tables with AUTOINCREMENT. If the pull keeps one,
     /// other clones must learn that it is no new row.
     deleted: Vec<(String, Vec<i64>)>,
+    /// The ids that a clone may have reused. Its push starts from a later base, and would miss them.
+    doubtful: BTreeSet<RecordKey>,
 }
 
 /// The versions of a merge.
@@ -57,6 +60,10 @@ impl Aligner<'_> {
     /// Aligns the tables with these lower-case names.
     pub fn run(&self, tables: &BTreeSet<String>) -> Result<Alignment> {
         let mut alignment = Alignment::default();
+        let [ours, theirs] = self.sides.map(|side| &side.snapshot);
+        if self.keeper == THEIRS && is_origin(theirs, theirs.branch()) {
+            alignment.doubtful = doubtful_ids(self.base, ours)?;
+        }
         if tables.is_empty() {
             return Ok(alignment);
         }
@@ -196,6 +203,7 @@ impl Alignment {
                 }
             }
         }
+        self.doubtful.iter().try_for_each(|key| ledger::record(db, key, None))?;
         let mut moved = [Vec::new(), Vec::new()];
         for (side, ids) in [self.sides[OURS].clone().with(renumbered), self.sides[THEIRS].clone()].iter().enumerate() {
             let event = merge_event(ours.store(), ours.branch(), theirs.version(), side);

@@ -36,6 +36,11 @@ pub fn keep_event(store: &Store, origin: Version) -> String {
     format!("keep/{}/{origin}", name_of(store))
 }
 
+/// Names the changes of a clone since this merge base, whose log was pruned before their push.
+pub fn pruned_event(store: &Store, base: Version) -> String {
+    format!("pruned/{}/{base}", name_of(store))
+}
+
 /// The event, the table and the old id of a record.
 pub type RecordKey = (String, String, i64);
 
@@ -102,6 +107,11 @@ impl Ledger {
     /// Returns the records of kept rows that an older ledger lacks.
     pub fn kept_since(&self, older: &Ledger, table: &str) -> Result<BTreeSet<RecordKey>> {
         Ok(&self.records("keep/", table)? - &older.records("keep/", table)?)
+    }
+
+    /// Returns the records of possibly reused ids that an older ledger lacks.
+    pub fn pruned_since(&self, older: &Ledger, table: &str) -> Result<BTreeSet<RecordKey>> {
+        Ok(&self.records("pruned/", table)? - &older.records("pruned/", table)?)
     }
 
     fn records(&self, prefix: &str, table: &str) -> rusqlite::Result<BTreeSet<RecordKey>> {

@@ -6,6 +6,7 @@
 //!
 //!   alignment: one id for each row ── relocation: SQL that moves rows and their references
 //!   reuse: conflicts in the tables whose ids must not change
+//!   pruned: conflicts where the log no longer shows whether an id was reused
 //! ```
 //!
 //! See docs/design/125-row-identity-and-virtual-bases.md.
@@ -13,6 +14,7 @@
 pub mod alignment;
 pub mod ids;
 pub mod ledger;
+pub mod pruned;
 pub mod relocation;
 pub mod reuse;
 pub mod trace;

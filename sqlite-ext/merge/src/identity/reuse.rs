@@ -12,6 +12,7 @@ use maniac_sync::Tracking;
 
 use super::ids::{RowsById, changed_ids, tables_with_ids};
 use super::ledger::{self, Ledger, push_event};
+use super::pruned::doubtful_ids;
 use super::trace::{Node, Tracer, read_log};
 use crate::apply::guard::SettingsGuard;
 use crate::conflict::{Conflict, Kind};
@@ -93,7 +94,8 @@ pub fn record_reused_ids(main: &Branch, tracking: &Tracking, head: &Snapshot) ->
         return Ok(false);
     }
     let (base, schema) = (head.merge_bases(&tracking.snapshot)?.newest, schema_of(head)?);
-    if tables_with_ids(&schema).next().is_none() || !may_have_deleted(&base, head)? {
+    let doubtful = doubtful_ids(&Node::stored(&base), head)?;
+    if tables_with_ids(&schema).next().is_none() || doubtful.is_empty() && !may_have_deleted(&base, head)? {
         return Ok(false);
     }
     let (ledger, pushed, (changes, _)) = (Ledger::open(&[head])?, Ledger::open(&[&base])?, changes(&base, head)?);
@@ -103,6 +105,8 @@ pub fn record_reused_ids(main: &Branch, tracking: &Tracking, head: &Snapshot) ->
     for table in tables_with_ids(&schema).map(|table| &table.name).filter(|table| !rules.is_local(table)) {
         let ids = replaced(&ledger, nodes.each_ref(), table, &changed_ids(&changes, table, Op::Update)?)?;
         needed.extend(ids.into_iter().map(|id| (event.clone(), table.clone(), id)));
+        needed.extend(doubtful.iter().filter(|(_, of, _)| of == table).cloned());
+        recorded.extend(&ledger.pruned_since(&pushed, table)? & &doubtful);
         // The records of a push that has failed may be wrong after a pull.
         recorded.extend(ledger.pushes_since(&pushed, table)?);
     }

@@ -36,7 +36,7 @@ impl Node {
     }
 
     /// Returns this node, and all that it was merged from.
-    fn all(&self) -> Vec<&Node> {
+    pub fn all(&self) -> Vec<&Node> {
         self.sides.iter().flat_map(|(side, _)| side.all()).chain([self]).collect()
     }
 }

@@ -70,7 +70,9 @@ pub use self::scan::{append_table, changes, count_rows};
 pub use self::schema::in_main;
 pub use self::scope::Scope;
 use self::tables::{Edited, edited};
-pub use self::virtual_tables::{ShadowChanges, Translated, content_query, translate, unmergeable_tables};
+pub use self::virtual_tables::{
+    ShadowChanges, Translated, content_query, translate, unmaintained_indexes, unmergeable_tables,
+};
 use self::written_columns::WrittenColumns;
 use crate::conflict::Policy;
 use crate::counters::Counters;
@@ -247,6 +249,7 @@ fn plan_from(
         is_partial: only_table.is_some() || policy == Policy::Ours && !contested.is_empty(),
         may_resolve: scope.is_none() && policy != Policy::Abort,
         searches: &searches,
+        is_pull: has_their_order,
         is_script: scope.is_some_and(|scope| scope.is_script),
         is_revert,
         changed_at_first: &changed_at_first,

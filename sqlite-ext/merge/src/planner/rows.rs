@@ -239,7 +239,7 @@ impl<'m> Rows<'m> {
         plan.conflicting_replayed = renumbered(replayed.conflicting, AppliedTo::Theirs, true)?;
         plan.appended = output.appended.0;
         plan.appended_replayed = replayed.appended.0;
-        plan.conflicts = output.conflicts;
+        plan.conflicts.extend(output.conflicts);
         plan.superseded = output.superseded;
         plan.collisions = output.collisions;
         Ok(())

@@ -30,6 +30,11 @@ pub struct Attribution<'e> {
 impl<'e> Attribution<'e> {
     /// Returns the rows of the upgraded base for a key. Only a table without a key can have two.
     pub fn base_rows(&mut self, key: &[Cell], versions: &Versions<'e>) -> Result<Vec<Row>> {
+        if !self.table.evidence.lookup_ids.of(&self.table.layout.table).is_empty() {
+            // A value that only one side has stays, because merged rows may refer to it.
+            let [Some(ours), Some(theirs)] = &versions.upgraded else { return Ok(Vec::new()) };
+            return Ok(vec![self.shared(key, versions, [ours, theirs])?]);
+        }
         let is_twin = self.generated.twins.iter().any(|twins| twins.contains(&encoded(key)));
         let is_numbered = versions.base.is_none() && self.generated.has_new_keys(self.table);
         if is_twin || is_numbered && !self.generated.are_alike(versions) {

@@ -21,6 +21,7 @@ use super::table::{Comparison, Evidence};
 use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
+use crate::identity::ids::NewIds;
 use crate::planner::changes;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
@@ -29,6 +30,7 @@ use crate::schema_cache::schema_of;
 pub fn upgraded_base(
     base: &Snapshot,
     sides: [Side; 2],
+    lookup_ids: &NewIds,
     rules: Rules,
     policy: Policy,
 ) -> Result<(Snapshot, Vec<Conflict>)> {
@@ -40,6 +42,7 @@ pub fn upgraded_base(
         foreign_keys: rules.foreign_keys(&sides[OURS].upgraded, schema)?,
         lasting: lasting.map(|table| table.name.to_ascii_lowercase()).collect(),
         sides,
+        lookup_ids,
         schema,
         rules,
     };

@@ -16,6 +16,7 @@ mod base;
 mod edits;
 mod generated;
 mod identity;
+mod lookups;
 mod row;
 mod side;
 mod table;
@@ -30,9 +31,14 @@ use self::side::Side;
 use self::timeline::{Phase, Timeline};
 use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
+use crate::identity::alignment::THEIRS;
+use crate::identity::ids::NewIds;
 use crate::planner::{changes, count_rows};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
+
+const NUMBERED_TWICE: &str = "the upgrade has numbered its rows differently on each side (either policy, or the rule \
+                              'renumber', matches them by their values, and updates the foreign keys)";
 
 /// What the releases of two sides mean for their merge.
 #[derive(Default)]
@@ -41,6 +47,8 @@ pub struct Releases {
     pub base: Option<Snapshot>,
     /// The version of the base from which that one was derived.
     pub upgraded_from: Option<Version>,
+    /// The ids that lookup rows get on the side that does not keep its ids.
+    pub lookup_ids: NewIds,
     /// The conflicts that the merge has in addition. Either policy resolves them.
     pub conflicts: Vec<Conflict>,
 }
@@ -50,7 +58,11 @@ impl Releases {
     pub fn of_pull(snapshots @ [base, ours, theirs]: [&Snapshot; 3], policy: Policy) -> Result<Releases> {
         let (old, here, there) = (Release::read(base)?, Release::read(ours)?, Release::read(theirs)?);
         let Some(difference) = here.difference(&there, "in the origin") else {
-            return if here == old { Ok(Releases::default()) } else { Releases::upgraded(snapshots, true, policy) };
+            return if here == old {
+                Ok(Releases::default())
+            } else {
+                Releases::upgraded(snapshots, true, THEIRS, policy)
+            };
         };
         let remedy = if here == old || here.stamp.is_older_than(&there.stamp) {
             if here == old && !has_changes(base, ours, &here)? {
@@ -70,11 +82,12 @@ impl Releases {
     pub fn of_branches(
         snapshots @ [base, ours, theirs]: [&Snapshot; 3],
         is_pull: bool,
+        keeper: usize,
         policy: Policy,
     ) -> Result<Releases> {
         let (old, here, there) = (Release::read(base)?, Release::read(ours)?, Release::read(theirs)?);
         if here.stamp != old.stamp && here == there {
-            return Releases::upgraded(snapshots, is_pull, policy);
+            return Releases::upgraded(snapshots, is_pull, keeper, policy);
         }
         let Some(difference) = here.stamp.difference(&there.stamp, "on the other branch") else {
             return Ok(Releases::default());
@@ -101,11 +114,23 @@ impl Releases {
         Ok(Releases { conflicts: Vec::from_iter(conflict), ..Releases::default() })
     }
 
-    fn upgraded([base, ours, theirs]: [&Snapshot; 3], is_pull: bool, policy: Policy) -> Result<Releases> {
+    fn upgraded(
+        [base, ours, theirs]: [&Snapshot; 3],
+        is_pull: bool,
+        keeper: usize,
+        policy: Policy,
+    ) -> Result<Releases> {
         let side = |head, is_origin| Side::read(&Timeline::read(base, head, is_origin)?, head);
-        let (sides, rules) = ([side(ours, false)?, side(theirs, is_pull)?], Rules::merged(base, ours, theirs, policy)?);
-        let (draft, conflicts) = base::upgraded_base(base, sides, rules, policy)?;
-        Ok(Releases { base: Some(draft), upgraded_from: Some(base.version()), conflicts })
+        let (mut sides, rules) =
+            ([side(ours, false)?, side(theirs, is_pull)?], Rules::merged(base, ours, theirs, policy)?);
+        let lookup_ids = lookups::align(base, [&sides[keeper], &sides[1 - keeper]], &rules)?;
+        sides[1 - keeper].relocate(&lookup_ids, &rules)?;
+        let undeclared = lookup_ids.tables().filter(|(table, _)| !rules.renumbers(table));
+        let mut conflicts =
+            Vec::from_iter(undeclared.map(|(table, _)| Conflict::of_object("table", table, NUMBERED_TWICE, policy)));
+        let (draft, of_rows) = base::upgraded_base(base, sides, &lookup_ids, rules, policy)?;
+        conflicts.extend(of_rows);
+        Ok(Releases { base: Some(draft), upgraded_from: Some(base.version()), lookup_ids, conflicts })
     }
 }
 

@@ -14,7 +14,10 @@ use super::edits::Edits;
 use super::row::Cell;
 use super::timeline::{Period, Phase, Timeline};
 use crate::error::Result;
+use crate::identity::ids::NewIds;
+use crate::identity::relocation::relocated;
 use crate::planner::changes;
+use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
@@ -62,6 +65,14 @@ impl Side {
             Phase::Edits | Phase::Mixed => side.edits.add(&period.from, &period.to),
         })?;
         Ok(side)
+    }
+
+    /// Moves rows to other ids, as if the upgrade had assigned those.
+    pub fn relocate(&mut self, ids: &NewIds, rules: &Rules) -> Result<()> {
+        self.snapshot = relocated(&self.snapshot, ids, rules)?;
+        self.head_snapshot = relocated(&self.head_snapshot, ids, rules)?;
+        (self.upgraded, self.head) = (to_snapshot(&self.snapshot)?, to_snapshot(&self.head_snapshot)?);
+        Ok(())
     }
 
     fn add_upgrade(&mut self, Period { from, to, seconds, .. }: &Period) -> Result<()> {

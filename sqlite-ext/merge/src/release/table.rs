@@ -11,6 +11,7 @@ use super::edits::{Action, Edit, Source, Tie};
 use super::row::{Cell, Layout, Row};
 use super::side::{OURS, Side, THEIRS};
 use crate::error::Result;
+use crate::identity::ids::NewIds;
 use crate::rules::Rules;
 use crate::spool::Spool;
 
@@ -25,6 +26,8 @@ pub struct Evidence<'e> {
     pub foreign_keys: Vec<ForeignKey>,
     /// The tables that the base and the new release have, in lower case.
     pub lasting: HashSet<String>,
+    /// The moves of lookup rows, which `sides` include.
+    pub lookup_ids: &'e NewIds,
     pub rules: Rules,
 }
 

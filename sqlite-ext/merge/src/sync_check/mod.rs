@@ -11,7 +11,7 @@ use crate::apply::constraints;
 use crate::bookkeeping::is_bookkeeping;
 use crate::counters::Counters;
 use crate::error::Result;
-use crate::planner::{Constraints, unmergeable_tables};
+use crate::planner::{Constraints, unmaintained_indexes, unmergeable_tables};
 use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
 
@@ -152,6 +152,14 @@ impl Check<'_> {
     }
 
     fn virtual_tables(&mut self, schema: &Schema) {
+        for name in unmaintained_indexes(schema) {
+            let problem = "No trigger maintains this index, so it conflicts if it lacks rows of its table.";
+            self.warn(
+                &name,
+                problem,
+                "Add triggers, or pull with the policy 'ours' or 'theirs', which indexes all rows.",
+            );
+        }
         for name in unmergeable_tables(schema) {
             let problem = "No policy can merge two clones' changes of this virtual table.";
             self.warn(&name, problem, "Write to it on one clone only, or keep it in another database.");

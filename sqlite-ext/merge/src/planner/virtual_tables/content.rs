@@ -69,6 +69,14 @@ pub fn unmergeable_tables(schema: &Schema) -> Vec<String> {
     opaque.filter(|found| !is_derived(&found.table)).map(|found| found.table.name.clone()).collect()
 }
 
+/// Returns the external-content indexes that no trigger writes to.
+pub fn unmaintained_indexes(schema: &Schema) -> Vec<String> {
+    let triggers = || schema.rows.iter().filter(|row| row.kind == "trigger").filter_map(|row| row.sql.as_deref());
+    let external =
+        virtual_tables(schema).into_values().filter(|found| matches!(found.content, Content::External { .. }));
+    external.map(|found| found.table.name.clone()).filter(|name| !triggers().any(|sql| mentions(sql, name))).collect()
+}
+
 /// Returns a query for the indexed columns of the content table, if `sql` creates an
 /// external-content full-text table.
 pub fn content_query(sql: &str) -> Option<String> {

@@ -27,7 +27,7 @@ use maniac_store::Snapshot;
 pub use self::apply::{ShadowChanges, Translated, translate};
 pub use self::content::Content;
 use self::content::VirtualTable;
-pub use self::content::{content_query, unmergeable_tables};
+pub use self::content::{content_query, unmaintained_indexes, unmergeable_tables};
 pub use self::replaced::Replacements;
 use self::replaced::ShadowRule;
 pub use self::searches::{SearchInputs, Searches};
@@ -38,10 +38,11 @@ use super::plan::{Index, IndexStep, MergePlan, SchemaObject};
 use super::rowids::has_hidden_rowid;
 use super::scan;
 use super::tables::{Decision, RowsFrom, identity};
-use crate::conflict::Conflict;
+use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
 pub use content::virtual_tables;
 
+const INCOMPLETE: &str = "it does not index exactly the rows of its table (either policy rebuilds it from all rows)";
 const RENUMBERED: &str = "it indexes some of the rows of a table whose rowids are not its key, and change in a merge";
 
 /// The inputs and outputs of merging virtual tables. If a virtual table is merged by row, its
@@ -63,6 +64,7 @@ pub struct Merge<'m> {
     pub searches: &'m Searches,
     pub is_script: bool,
     pub is_revert: bool,
+    pub is_pull: bool,
     /// The tables that their side has changed, including those that are left out.
     pub changed_at_first: &'m HashSet<String>,
 }
@@ -438,6 +440,9 @@ impl Merge<'_> {
         let complete = self.is_complete(ours, self.ours)?
             && theirs.map(|theirs| self.is_complete(theirs, self.theirs)).transpose()?.unwrap_or(true);
         if complete {
+            self.then(ours, IndexStep::Rebuild);
+        } else if there && self.is_pull && unmaintained_indexes(&self.schemas.ours).contains(&ours.table.name) {
+            self.plan.conflicts.push(Conflict::of_object("table", &ours.table.name, INCOMPLETE, Policy::Abort));
             self.then(ours, IndexStep::Rebuild);
         } else if there && theirs.is_some_and(|theirs| self.is_renumbered(theirs)) {
             self.refuse(ours, RENUMBERED);
