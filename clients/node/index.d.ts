@@ -10,6 +10,8 @@ export interface StoreOptions {
   at?: number | bigint | string | Date
   /** The file with the key of an encrypted store. */
   keyfile?: string
+  /** Lets `get` and `all` run large queries in a mirror that has `routing := true`. */
+  analytics?: 'external' | false
 }
 
 /**
@@ -17,8 +19,8 @@ export interface StoreOptions {
  *
  * `Database` is the class of better-sqlite3, or `DatabaseSync` of node:sqlite; a process can use
  * only one of them. `path` may also be a plain file that has been followed. The connection then
- * sees the file's later commits, or its statements throw. Options that are not
- * Maniac's go to the constructor.
+ * sees the file's later commits, or its statements throw. The driver's own options go to the
+ * constructor, and any other option is an error.
  */
 export function connect<Connection, Options>(
   Database: new (path: string, options?: Options) => Connection,

@@ -23,6 +23,9 @@ pick = lambda *choices: dice.choice(choices)
 INTEGERS = [0, 1, 2, 3, -1, -7, 10]
 # Sums of these reals are exact in any order.
 REALS = [0.0, 2.0, 2.5, -0.25, -7.0, 0.125]
+# Sums of these are not, and many of them are equal in decimal.
+MONEY = [0.1, 0.1, 0.2, 0.3, -0.1, -0.3, 0.7, 0.01, 1.0, 19.99, 1234567.89]
+DOCUMENTS = ['{"a": 1, "s": "Ada"}', '{"a":-0.1,"a":2,"s":"\\u00e9"}', "[]", ' {"b": [{"a": 5}, "x"], "a": true, "s": null} ', '{"b":[0, 10],"s":"10"}']
 TEXTS = ["", "ada", "Ada", "ADA ", "ada ", " é", "É", "a%", "a_a", "Zoe", "\u212a", "k", "10", "9", "2.5", "it's", "a\\b", "e\u0301😀"]
 DAYS = ["2024-02-29", "2024-03-01", "2023-12-31", "1969-07-20"]
 TIMES = [f"{day} {time}" for day in DAYS for time in ["00:00:00", "23:59:59"]]
@@ -36,36 +39,40 @@ COLUMNS = {
     "r": ("REAL", "number", REALS, [math.inf, "x"]),
     "n": ("NUMERIC", "number", REALS, [2**53 + 1, b"\0"]),
     "m": ("DECIMAL(9, 3)", "number", REALS, [0.0625, 1 + 2**-52]),
+    "cash": ("REAL", "number", MONEY, [1e15, 1e-30]),
+    "price": ("DECIMAL(12, 2)", "number", MONEY, [0.1 + 0.2]),
     "s": ("TEXT", "text", TEXTS, [b"ada", "a\0b"]),
     "c": ("TEXT COLLATE NOCASE", "text", TEXTS, [b"\xff"]),
     "p": ("VARCHAR(9) COLLATE RTRIM", "text", TEXTS, [b""]),
     "g": ("UUID", "text", [f"{digit * 8}-aaaa-bbbb-cccc-dddddddddddd" for digit in "19f"], ["FFFFFFFF-aaaa-bbbb-cccc-dddddddddddd"]),
-    "o": ("JSON", "text", ['{"a": 1}', '{"a":1}', "[]"], [1, b"[]"]),
+    "o": ("JSON", "text", DOCUMENTS, [1, b"[]", '{"a": 1.0, "s": 10}', '{"a": "1", "s": {}}']),
     "d": ("DATE", "time", DAYS + ["9999-12-31", "0001-01-01"], [TIMES[0], "2024-02-30"]),
-    "t": ("DATETIME", "time", TIMES + ["2024-02-29 00:00:00.500000"], ["2024-02-29T00:00:00", "2024-02-29 23:59:59.999999"]),
+    "t": ("DATETIME", "time", TIMES + ["2024-02-29 00:00:00.500000"], ["2024-02-29T00:00:00", "2024-02-29 23:59:59.999999", "2024-02-29 00:00:00.000"]),
     "z": ("TIMESTAMP", "time", [time.replace(" ", "T") + ".250Z" for time in TIMES], ["2024-02-29T02:00:00.250+02:00"]),
     "w": ("TEXT", "time", DAYS + TIMES + [""], ["12:00", "2024-02-29 24:00:00"]),
     "y": ("BLOB", "blob", [b"", b"\0", b"\xff", b"a"], ["a"]),
 }
-CONSTANTS = {"integer": INTEGERS, "number": REALS + INTEGERS, "text": TEXTS, "time": DAYS + TIMES + ["2024", "2024-02", "2024-02-29T"], "blob": [b"a"]}
+CONSTANTS = {"integer": INTEGERS, "number": REALS + INTEGERS + MONEY[1:4], "text": TEXTS, "time": DAYS + TIMES + ["2024", "2024-02", "2024-02-29T"], "blob": [b"a"]}
 KINDS = ["integer", "number", "number", "text", "time"]
 # In a form, {k} is any one kind, and the other fields are kinds of their own.
 FORMS = {
     "integer": """{i} + {i}; {i} * {i}; {i} / {i}; {i} % {i}; - {i}; {i} & {i}; abs({i}); length({s}); instr({s}, {s}); {b}
-        CAST({n} AS INTEGER); CAST({s} AS INT); max({i}, {i}); CAST(strftime('%m', {t}) AS INT)""",
+        CAST({n} AS INTEGER); CAST({s} AS INT); max({i}, {i}); CAST(strftime('%m', {t}) AS INT); unixepoch({t}); strftime('%s', {t}) / 60""",
     "number": """{n} + {n}; {n} - {i}; {n} * {n}; {n} / 2; {n} / 4.0; {i} / nullif(2, {n}); - {n}; abs({n}); round({n}); {i}
-        CAST({n} AS REAL); CAST({n} AS NUMERIC); min({n}, {n}); floor({n}); ceil({n}); coalesce({n}, 0)""",
+        CAST({n} AS REAL); CAST({n} AS NUMERIC); min({n}, {n}); floor({n}); ceil({n}); coalesce({n}, 0)
+        {j} ->> 'a'; json_extract({j}, '$.b[1]'); julianday({t}); {n} * '2.0'; CAST('2.0' AS NUMERIC); round({n}, 2)""",
     "text": """{s} || {s}; {s} || {i}; lower({s}); upper({s}); trim({s}); rtrim({s}, {s}); replace({s}, {s}, {s}); {t}
         substr({s}, {i}); substr({s}, {i}, {i}); CAST({i} AS TEXT); strftime('%Y-%m %w %W %j %H', {t}); time({t}); {s} COLLATE NOCASE
-        replace({i}, {s}, {s})""",
+        replace({i}, {s}, {s}); {j} ->> '$."s"'; json_type({j}, '$.a'); {j} ->> '$.b[1]' """,
     "time": """date({t}); datetime({t}); date({t}, 'start of month'); datetime({t}, '-36 hours', 'start of day')
-        datetime({i}, 'unixepoch'); date('2024-03-31', '-1 month'); date({t}, '+1 day')""",
+        datetime({i}, 'unixepoch'); date('2024-03-31', '-1 month'); date({t}, '+1 day')
+        date({t}, '-6 days', 'weekday 0'); datetime({t}, '+2 months'); date({t}, '-1 year'); datetime({n}, 'unixepoch')""",
     "boolean": """{k} = {k}; {k} < {k}; {k} >= {k}; {k} <= {k}; {k} > {k}; {k} <> {k}; {k} IS {k}; {k} IS NULL; {k} BETWEEN {k} AND {k}
         {k} IN ({k}, {k}); {k} NOT IN ({k}, {k}); {s} LIKE {s}; {s} LIKE '%K%'; {s} NOT LIKE '_'; {s} LIKE {s} ESCAPE '\\'; {s} GLOB 'a*'
         {b} AND {b}; {b} OR {b}; NOT {b}; {n} IS TRUE; {n} > '2.5'; {s} < 10; {n} / {n} > 1; round({n} / 3.0, 2) = 0.67; {y} < {y}""",
     "any": "CASE WHEN {b} THEN {k} ELSE {k} END; CASE {s} WHEN {s} THEN {k} END; coalesce({k}, {k}); nullif({k}, {k}); iif({b}, {k}, {k}); + {k}",
 }
-FIELDS = {"i": "integer", "n": "number", "s": "text", "t": "time", "b": "boolean", "y": "blob"}
+FIELDS = {"i": "integer", "n": "number", "s": "text", "t": "time", "b": "boolean", "y": "blob", "j": "json"}
 
 
 class Generator:
@@ -82,6 +89,8 @@ class Generator:
         return "NULL" if value is None else "'" + value.replace("'", "''") + "'" if isinstance(value, str) else f"({value})"
 
     def value(self, scope, kind, depth):
+        if kind == "json":
+            return pick(*[name for name, _ in scope if name.endswith(".o")] or [f"'{pick(*DOCUMENTS)}'"])
         if dice.random() < 0.01:
             kind = pick(*KINDS)
         if kind == "blob" or kind != "boolean" and (depth <= 0 or dice.random() < 0.4):
@@ -104,8 +113,7 @@ class Generator:
         return pick(f"(SELECT {self.aggregate(scope, kind)} {rest})", f"(SELECT {self.value(scope, kind, 0)} {rest} {order})")
 
     def aggregate(self, scope, kind, over=""):
-        # An average would make later sums inexact.
-        functions = {"integer": ["count(", "sum(", "count(DISTINCT "], "number": ["sum(", "sum(", "total(", "sum(DISTINCT "]}
+        functions = {"integer": ["count(", "sum(", "count(DISTINCT "], "number": ["sum(", "sum(", "total(", "avg(", "sum(DISTINCT "]}
         function = pick(*(name for name in functions.get(kind, []) + ["min(", "max("] if not over or " " not in name))
         argument = self.value(scope, pick(*KINDS) if "count" in function else kind, 1)
         return f"{function}{argument}){pick('', '', '', ' FILTER (WHERE ' + self.value(scope, 'boolean', 0) + ')')}{over}"
@@ -134,11 +142,26 @@ class Generator:
         elif form < 0.55:
             frame = pick("", "", "ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING")
             over = f" OVER (PARTITION BY {pick(*scope)[0]} ORDER BY {pick(*scope)[0]} DESC{pick('', ', ' + scope[0][0])} {frame})"
-            ranks = [f"rank(){over}", f"row_number(){over}"] if kinds[-1] == "integer" else []
-            results[-1] = pick(self.aggregate(scope, kinds[-1], over), f"lag({results[-1]}){over}", *ranks)
+            ranks = [f"rank(){over}", f"row_number(){over}", f"ntile(3){over}"] if kinds[-1] == "integer" else []
+            results[-1] = pick(self.aggregate(scope, kinds[-1], over), f"lag({results[-1]}{pick('', ', 2', ', 0, NULL')}){over}", *ranks)
         where = pick("", f" WHERE {self.value(scope, 'boolean', pick(0, 1, 2))}")
         listed = ", ".join(f"{result} AS v{index}" for index, result in enumerate(results))
         return f"SELECT {'DISTINCT ' if form > 0.9 else ''}{listed} FROM {tables}{where}{tail}"
+
+    def report(self):
+        """Returns a query whose rows or their order depend on the last bit of a sum, as `query` does."""
+        money, key = pick("cash", "price", "cash * i", "price - cash"), pick("i", "f", "s", "id / 3", "id / 5")
+        total, bound = f"{pick('sum', 'sum', 'total', 'avg')}({money})", round(sum(dice.sample(MONEY[:7], 3)), 2)
+        groups, frame = f"SELECT {key} AS k, {total} AS x FROM a GROUP BY 1", pick("", "ROWS 2 PRECEDING", "ROWS BETWEEN 3 PRECEDING AND 1 PRECEDING")
+        return pick(
+            (f"SELECT k FROM ({groups} HAVING x {pick('<', '<=', '=', '>')} {bound})", []),
+            (f"SELECT k FROM ({groups}) ORDER BY x{pick('', ' DESC')}, k LIMIT 6", [0]),
+            (f"SELECT x, count(*), sum(x) FROM ({groups}) GROUP BY x", []),
+            (f"SELECT k, rank() OVER (ORDER BY x), CAST(x * 100 AS INT) FROM ({groups})", []),
+            (f"SELECT id, {total} OVER (ORDER BY id {frame}) FROM a", []),
+            (f"SELECT k, {pick('min', 'max')}(x) FROM ({groups})", []),
+            (f"SELECT f, {pick('min', 'max')}({pick(money, 'id')}), {key} FROM k GROUP BY f", []),
+        )
 
     def query(self, kinds, depth):
         """Returns a query, and the positions of the columns that order it."""
@@ -171,7 +194,7 @@ def answer(sql, parameters):
 
 def comparable(description, rows, order):
     """Returns the rows as a multiset with their types, and the sequence of their sort keys."""
-    typed = lambda value: f"{value + 0.0:.11e}" if isinstance(value, float) else repr(value)
+    typed = lambda value: repr(value + 0.0 if isinstance(value, float) else value)
     key = lambda value: value.rstrip().lower() if isinstance(value, str) else typed(value * 1.0) if isinstance(value, (int, float)) else value
     return description, collections.Counter(tuple(map(typed, row)) for row in rows or []), [[key(row[n]) for n in order] for row in rows or []]
 
@@ -201,7 +224,7 @@ for case in range(CASES):
     if case % 25 == 24:
         write_row(pick("a", "k"), 1, pick(None, pick(*COLUMNS)))
     generator = Generator()
-    sql, order = generator.query([pick(*KINDS) for _ in range(pick(1, 2, 3))], pick(1, 2))
+    sql, order = generator.report() if case % 6 == 0 else generator.query([pick(*KINDS) for _ in range(pick(1, 2, 3))], pick(1, 2))
     (routed,) = db.execute("SELECT maniac_route_sql(?)", [f"/*+ mirror */ {sql}"]).fetchall()[0]
     expected, found = (answer(text, generator.parameters) for text in (sql, routed))
     # Whether SQLite overflows depends on the rows that its plan happens to evaluate.

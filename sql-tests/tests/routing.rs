@@ -17,6 +17,11 @@ fn large_queries_run_in_the_mirror_with_sqlites_result() {
 }
 
 #[test]
+fn reports_are_exact_and_slow_ones_return_to_sqlite() {
+    run(WITH_DUCKLAKE, "routing.py", &["money", "everyday_reports", "slow_queries"]);
+}
+
+#[test]
 fn queries_see_their_version_in_the_newest_duckdb() {
     run(VERSIONS[2], "routing.py", &["snapshots", "changes", "concurrent_writers"]);
 }
@@ -43,7 +48,7 @@ fn random_queries_agree_in_lakes() {
 
 #[test]
 fn django_reports_are_routed() {
-    run(WITH_DUCKLAKE, "routing.py", &["django_reports"]);
+    run(WITH_DUCKLAKE, "routing.py", &["django_reports", "sqlalchemy_url", "node"]);
 }
 
 #[test]

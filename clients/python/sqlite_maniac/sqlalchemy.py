@@ -15,7 +15,7 @@ from sqlalchemy.util import asbool
 import sqlite_maniac
 
 _STORE_OPTIONS = ("branch", "at", "keyfile", "mode")
-_OWN_OPTIONS = (*_STORE_OPTIONS, "online_migrations")
+_OWN_OPTIONS = (*_STORE_OPTIONS, "analytics", "online_migrations")
 _DRIVER_OPTIONS = ("timeout", "isolation_level", "detect_types", "check_same_thread", "cached_statements")
 
 
@@ -39,6 +39,11 @@ class ManiacDialect(SQLiteDialect_pysqlite):
 
             install()
         _, options = super().create_connect_args(url.difference_update_query(_OWN_OPTIONS))
+        if (analytics := url.query.get("analytics")) is not None:
+            try:
+                options["analytics"] = analytics if analytics == "external" else asbool(analytics)
+            except ValueError:
+                raise ArgumentError(f"analytics must be true, false or external, not {analytics!r}") from None
         path = url.database if "://" in url.database else os.path.abspath(url.database)
         return [path], {**options, **{name: url.query[name] for name in _STORE_OPTIONS if name in url.query}}
 

@@ -6,6 +6,7 @@ use libduckdb_sys as ffi;
 
 use super::Session;
 use super::exit::watch;
+use super::owned::LogicalType;
 use super::table_function::{Kind, c_string, check_registered, contain, destroy, logical_type};
 use maniac_model::error::Result;
 
@@ -120,14 +121,28 @@ pub(super) unsafe fn register_scalar<const N: usize>(
     (parameters, result): ([Kind; N], Kind),
     body: impl Scalar,
 ) -> Result<()> {
+    // SAFETY: guaranteed by the caller.
+    unsafe { register_typed(session, name, (parameters.map(logical_type), logical_type(result)), body) }
+}
+
+/// Registers a scalar function with any types.
+///
+/// # Safety
+/// `body` expects vectors of the given types.
+pub(super) unsafe fn register_typed<const N: usize>(
+    session: &Session,
+    name: &str,
+    (parameters, result): ([LogicalType; N], LogicalType),
+    body: impl Scalar,
+) -> Result<()> {
     // SAFETY: the session's connection is open; DuckDB copies name and types.
     unsafe {
         let mut scalar = ffi::duckdb_create_scalar_function();
         ffi::duckdb_scalar_function_set_name(scalar, c_string(name).as_ptr());
-        for kind in parameters {
-            ffi::duckdb_scalar_function_add_parameter(scalar, logical_type(kind).0);
+        for parameter in parameters {
+            ffi::duckdb_scalar_function_add_parameter(scalar, parameter.0);
         }
-        ffi::duckdb_scalar_function_set_return_type(scalar, logical_type(result).0);
+        ffi::duckdb_scalar_function_set_return_type(scalar, result.0);
         set_body(scalar, body);
         let state = ffi::duckdb_register_scalar_function(session.raw(), scalar);
         ffi::duckdb_destroy_scalar_function(&mut scalar);

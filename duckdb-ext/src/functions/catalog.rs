@@ -6,13 +6,14 @@ use maniac_history::relations::{self, FunctionInfo};
 
 use super::{
     attach, attach_all, branches, command_socket, config, control, copy, evolve, history, iceberg, maintain, map,
-    materialized_views, monitor, rows, scan, snapshot, status, tenants, tiers, time_travel, transaction, verify, views,
+    materialized_views, monitor, routing, rows, scan, snapshot, status, tenants, tiers, time_travel, transaction,
+    verify, views,
 };
 use crate::instance::Instance;
 use maniac_host::{
     ConstantFunction, Function, Kind, LookupFunction, Parameter, QueryFunction, ScanFunction, Session, bind_hold,
     register, register_constant, register_filter, register_lookup, register_number, register_query,
-    register_range_check, register_row_filter, register_scan, register_texts,
+    register_row_filter, register_scan, register_texts,
 };
 use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::READ_FILTER;
@@ -95,7 +96,7 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     register_constant(session, &VERSION)?;
     LOOKUPS.iter().try_for_each(|function| register_lookup(session, function, instance))?;
     register_number(session, &AVERAGE)?;
-    register_range_check(session, maniac_translate::RANGE_CHECK)?;
+    routing::register_all(session)?;
     register_texts(session)?;
     register_filter(session, &READ_FILTER)?;
     register_row_filter(session, &ROW_FILTER)?;

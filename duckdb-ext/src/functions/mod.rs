@@ -24,6 +24,7 @@ mod materialized_views;
 mod monitor;
 mod progress;
 mod reattach;
+mod routing;
 mod rows;
 mod scan;
 mod shared_resources;

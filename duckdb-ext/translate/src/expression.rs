@@ -7,21 +7,16 @@ use maniac_sqlite_format::{Affinity, Collation};
 use sqlite3_parser::ast::{Expr, LikeOperator, Literal, Operator, Select, UnaryOperator};
 
 use crate::error::{Outcome, Untranslatable};
-use crate::guard;
+use crate::runtime::number;
 use crate::scope::{Role, Scope, unquote};
 use crate::value::{Class, Value, ascii_lower, choice, common_class, list};
+use crate::{guard, json_function};
 
 impl Scope<'_> {
     pub fn value(&self, expression: &Expr<'_>) -> Outcome<Value> {
-        let approximate = &self.budget.has_approximate_operand;
-        let has_approximate_sibling = approximate.take();
         let translate = || self.grouping_key(expression).map_or_else(|| self.translate(expression), Ok);
         let value = self.budget.nested(translate, Value::size)?;
-        let is_approximate = self.is_exact()
-            && matches!(value.class, Class::Real | Class::Numeric)
-            && (value.is_approximate || approximate.get());
-        approximate.set(has_approximate_sibling || is_approximate);
-        Ok(Value { is_exact: self.is_exact(), is_approximate, ..value })
+        Ok(Value { is_exact: self.is_exact(), ..value })
     }
 
     /// Returns the key of GROUP BY that an expression repeats.
@@ -99,7 +94,7 @@ impl Scope<'_> {
                 word @ ("true" | "false") if table.is_none() => {
                     Ok(Value::new(Class::Boolean, sql!("{}", word == "true")))
                 }
-                // SQLite has accepted the name, as an outer column in an aggregate or as a string.
+                // SQLite reads it as an outer column in an aggregate, or as a string in a view.
                 _ if self.is_exact() => {
                     Err(Untranslatable(format!("it has no exact translation of this reference to {name}")))
                 }
@@ -141,6 +136,10 @@ impl Scope<'_> {
             Operator::BitwiseAnd => join(Class::Integer, Value::integer, "&"),
             Operator::BitwiseOr => join(Class::Integer, Value::integer, "|"),
             Operator::Concat => join(Class::Text, Value::text, "||"),
+            Operator::ArrowRightShift => {
+                self.require_builtin("->>")?;
+                return Ok(json_function::call("->>", &[self.operand(left)?, self.operand(right)?]));
+            }
             _ => return Ok(None),
         }
         .map(Some)
@@ -185,11 +184,12 @@ impl Scope<'_> {
         self.require_builtin(if operator == LikeOperator::Glob { "glob" } else { "like" })?;
         let pattern = self.value(pattern)?;
         let (left, right) = (self.value(text)?.text()?, pattern.text()?);
-        let like = sql!("{} LIKE {}", ascii_lower(&left), ascii_lower(&right));
-        Ok(match (operator, escape.map(string)) {
+        let like = sql!("{} LIKE {}", ascii_lower(&left, self.is_exact()), ascii_lower(&right, self.is_exact()));
+        let escape = escape.map(|escape| self.value(escape)).transpose()?;
+        Ok(match (operator, escape.as_ref().map(Value::constant_text)) {
             (LikeOperator::Like, None) => Some(like),
-            (LikeOperator::Like, Some(Some(escape))) if escape.len() == 1 && "\\!#^|/$@~".contains(&escape) => {
-                Some(sql!("{like} ESCAPE {}", literal(&escape)))
+            (LikeOperator::Like, Some(Some(escape))) if escape.len() == 1 && "\\!#^|/$@~".contains(escape) => {
+                Some(sql!("{like} ESCAPE {}", literal(escape)))
             }
             (LikeOperator::Glob, None) => pattern
                 .constant_text()
@@ -244,9 +244,26 @@ fn constant(token: &Literal<'_>) -> Option<Constant> {
     }
 }
 
+/// Converts an operand of arithmetic. In a routed query it may be a text, as `strftime` returns.
+fn coerced(value: &Value) -> Outcome<Value> {
+    if !value.is_exact || value.class != Class::Text {
+        return value.number();
+    }
+    let number = match value.constant_text().map(number::parse) {
+        Some(Some(number)) => Value::of_constant(number)?,
+        Some(None) => return value.number(),
+        None => {
+            let is_other = sql!("NOT regexp_full_match({}, '-?[0-9]+')", value.sql);
+            let integer = sql!("CAST({} AS BIGINT)", value.sql);
+            Value::new(Class::Integer, guard::unless(&is_other, "it computes with a text that is no integer", &integer))
+        }
+    };
+    Ok(Value { is_exact: true, ..number })
+}
+
 /// Integers divide without a fraction, and a division by zero is NULL.
 fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value> {
-    let (left, right, is_exact) = (left.number()?, right.number()?, right.is_exact);
+    let (left, right, is_exact) = (coerced(left)?, coerced(right)?, right.is_exact);
     let class =
         if [left.class, right.class].contains(&Class::Real) { Class::Real } else { left.class.union(right.class)? };
     let (x, y) = (left.as_class(class), right.as_class(class));
@@ -281,10 +298,14 @@ fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
             sql!(r"CAST(regexp_replace({}, '(?s)^[\s\v]*([+-]?)(\d*).*', '\10\2') AS BIGINT)", value.sql),
         ),
         "INT" | "INTEGER" | "BIGINT" => (Class::Integer, sql!("CAST(trunc({}) AS BIGINT)", value.number()?.sql)),
-        "REAL" | "FLOAT" | "DOUBLE" => (Class::Real, value.real()?),
+        "REAL" | "FLOAT" | "DOUBLE" => (Class::Real, coerced(value)?.real()?),
         // Django wraps each decimal expression in this cast, which leaves a number as it is.
         "NUMERIC" if value.is_exact && !value.has_collate_clause => {
-            return Ok(Value { affinity: Some(Affinity::Numeric), ..value.number()? });
+            let number = coerced(value)?;
+            // A text such as '2.0' becomes an integer.
+            let whole = number.whole_constant().filter(|_| value.class == Class::Text);
+            let number = whole.map_or(Ok(number), |whole| Value::of_constant(Constant::Integer(whole)))?;
+            return Ok(Value { affinity: Some(Affinity::Numeric), constant: None, ..number });
         }
         "TEXT" | "VARCHAR" => (Class::Text, value.text()?),
         _ => return Err(Untranslatable(format!("it has no exact translation of a cast to {type_name}"))),

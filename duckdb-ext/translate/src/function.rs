@@ -3,19 +3,20 @@
 use maniac_model::sql::{Joined, Sql, sql};
 use sqlite3_parser::ast::{Distinctness, Expr, FrameBound, FrameMode, FunctionTail, Over};
 
-use crate::date_function::{DATE, format_time};
 use crate::error::{Outcome, Untranslatable};
-use crate::expression::unsigned;
-use crate::guard;
 use crate::order::Order;
 use crate::scope::{Scope, unquote};
-use crate::value::{Class, Storage, Value, ascii_lower, ascii_upper, choice, common_class, list};
+use crate::sum_function::Aggregation;
+use crate::value::{Class, Value, ascii_lower, ascii_upper, choice, common_class, list};
+use crate::{date_function, django_function, guard, json_function};
 
 /// The window functions whose result depends on the order of rows that tie.
-const POSITIONAL: [&str; 5] = ["row_number", "lag", "lead", "first_value", "last_value"];
+const POSITIONAL: [&str; 6] = ["row_number", "ntile", "lag", "lead", "first_value", "last_value"];
 
 /// A translated OVER clause.
 struct Window {
+    /// PARTITION BY.
+    partition: Sql,
     /// PARTITION BY and ORDER BY.
     keys: Sql,
     frame: Sql,
@@ -32,7 +33,10 @@ impl Scope<'_> {
     ) -> Outcome<Value> {
         // The name reaches the translation only if `scalar` or `aggregate` lists it.
         let name = Sql::unchecked(unquote(name).to_ascii_lowercase());
-        self.require_builtin(&name)?;
+        let of_django = name.strip_prefix("django_").filter(|_| self.require_builtin(django_function::MARKER).is_err());
+        if of_django.is_none() {
+            self.require_builtin(&name)?;
+        }
         let unsupported = || Untranslatable(format!("it has no exact translation of this call of {name}()"));
         let is_extreme = matches!(name.as_str(), "min" | "max") && arguments.len() == 1;
         let is_aggregate =
@@ -44,32 +48,46 @@ impl Scope<'_> {
         let inner = if is_grouped { Scope { grouping: None, outer, ..*self } } else { *self };
         let values = arguments.iter().map(|argument| inner.operand(argument)).collect::<Outcome<Vec<_>>>()?;
         if !is_aggregate && over.is_none() {
-            return scalar(&name, &values)?.ok_or_else(unsupported);
+            let truncates = self.routed.is_some_and(|query| query.truncates_times);
+            let value = match of_django {
+                Some(name) => django_function::call(name, &values)?,
+                None if date_function::NAMES.contains(&name.as_str()) => date_function::call(&name, &values, truncates),
+                None => scalar(&name, &values)?,
+            };
+            return value.ok_or_else(unsupported);
         }
         let filter =
             tail.and_then(|tail| tail.filter_clause).map(|filter| inner.value(filter)?.condition()).transpose()?;
         if let Some(aggregates) = self.aggregates.filter(|_| is_grouped) {
             aggregates.any.set(true);
             if is_extreme {
+                let is_plain = filter.is_none() && distinct.is_none();
                 let (filter, key) = (filter.clone().unwrap_or(Sql::new("true")), values[0].sort_key()?);
                 let direction = if name == "max" { "DESC" } else { "ASC" };
-                aggregates
-                    .extreme
-                    .replace(Some(sql!(" ORDER BY CASE WHEN {filter} THEN {key} END {direction} NULLS LAST")));
+                let order = sql!(" ORDER BY CASE WHEN {filter} THEN {key} END {direction} NULLS LAST");
+                if aggregates.extreme.replace(Some(order.clone())).is_some_and(|other| other != order) || !is_plain {
+                    aggregates.is_extreme_ambiguous.set(true);
+                }
             }
         }
         let filter = filter.map_or(Sql::default(), |filter| sql!(" FILTER (WHERE {filter})"));
-        let with =
-            |tail| aggregate(&name, &values, distinct == Some(Distinctness::Distinct), &tail)?.ok_or_else(unsupported);
-        let Some(Window { keys, frame, counts_rows }) = over.map(|over| self.window(over)).transpose()? else {
-            return with(filter);
+        let is_distinct = distinct == Some(Distinctness::Distinct);
+        let is_compensated = self.routed.is_some_and(|query| query.compensates_sums);
+        let with = |tail, partition| {
+            aggregate(&name, &values, &Aggregation { is_distinct, tail, partition, is_compensated })?
+                .ok_or_else(unsupported)
+        };
+        let Some(Window { partition, keys, frame, counts_rows }) = over.map(|over| self.window(over)).transpose()?
+        else {
+            return with(filter, None);
         };
         self.aggregates.inspect(|aggregates| aggregates.has_window.set(true));
         // SQLite can ignore such a filter (findings/sqlite-sliding-max-ignores-filter.sh).
         if is_extreme && !filter.is_empty() && !frame.is_empty() {
             return Err(unsupported());
         }
-        let mut value = with(sql!("{filter} OVER ({keys}{frame})"))?;
+        let partition = (!frame.is_empty()).then(|| sql!("{filter} OVER ({partition})"));
+        let mut value = with(sql!("{filter} OVER ({keys}{frame})"), partition)?;
         if self.is_exact() && (counts_rows || POSITIONAL.contains(&name.as_str())) {
             let has_tie = sql!("count(*) OVER ({keys} RANGE BETWEEN CURRENT ROW AND CURRENT ROW) > 1");
             value.sql = guard::unless(&has_tie, "rows tie in a window; add a unique key to its ORDER BY", &value.sql);
@@ -91,10 +109,17 @@ impl Scope<'_> {
         if let Some(keys) = window.partition_by {
             sql = sql!("PARTITION BY {}", list(keys, |key| self.value(key)?.sort_key())?);
         }
+        let partition = sql.clone();
         sql.push(Order::of(window.order_by, |key| self.value(key))?.clause());
-        let mut translated = Window { keys: sql, frame: Sql::default(), counts_rows: false };
+        let mut translated = Window { partition, keys: sql, frame: Sql::default(), counts_rows: false };
         if let Some(frame) = &window.frame_clause {
-            let rows = |count| unsigned(count).filter(|_| frame.mode == FrameMode::Rows).ok_or(UNSUPPORTED);
+            let rows = |count| {
+                self.value(count)
+                    .ok()
+                    .and_then(|count| row_count(&count))
+                    .filter(|_| frame.mode == FrameMode::Rows)
+                    .ok_or(UNSUPPORTED)
+            };
             let bound = |bound| -> Outcome<Sql> {
                 Ok(match bound {
                     None | Some(&FrameBound::CurrentRow) => "CURRENT ROW".into(),
@@ -117,15 +142,17 @@ impl Scope<'_> {
     }
 }
 
-/// `tail` holds the FILTER and OVER clauses.
-fn aggregate(name: &Sql, values: &[Value], is_distinct: bool, tail: &Sql) -> Outcome<Option<Value>> {
-    let call =
-        |name: &Sql, arguments: &Sql| sql!("{name}({}{arguments}){tail}", if is_distinct { "DISTINCT " } else { "" });
+fn row_count(value: &Value) -> Option<i32> {
+    i32::try_from(value.whole_constant()?).ok().filter(|count| *count >= 0)
+}
+
+fn aggregate(name: &Sql, values: &[Value], rows: &Aggregation) -> Outcome<Option<Value>> {
+    let (is_distinct, call) = (rows.is_distinct, |name: &Sql, arguments: &Sql| rows.call(name, arguments));
     let (class, sql) = match (name.as_str(), values) {
         ("count", []) => (Class::Integer, call(name, &Sql::new("*"))),
         ("count", [x]) => (Class::Integer, call(name, &if is_distinct { x.sort_key()? } else { x.sql.clone() })),
         ("sum", [x]) if x.class.is_integer() => (Class::Integer, sql!("CAST({} AS BIGINT)", call(name, &x.integer()?))),
-        ("sum" | "total" | "avg", [x]) if x.is_exact => return sum_exactly(name, x, is_distinct, &call).map(Some),
+        ("sum" | "total" | "avg", [x]) if x.is_exact => return rows.sum(name, x).map(Some),
         ("sum", [x]) => (x.class, call(name, &x.real()?)),
         ("total", [x]) => (Class::Real, sql!("coalesce({}, 0)", call(&Sql::new("sum"), &x.real()?))),
         ("avg", [x]) => (Class::Real, call(name, &x.real()?)),
@@ -141,31 +168,29 @@ fn aggregate(name: &Sql, values: &[Value], is_distinct: bool, tail: &Sql) -> Out
         }
         ("row_number" | "rank" | "dense_rank", []) => (Class::Integer, call(name, &Sql::default())),
         ("percent_rank" | "cume_dist", []) => (Class::Real, call(name, &Sql::default())),
+        ("ntile", [count]) if count.is_exact => {
+            let Some(count @ 1..) = row_count(count) else { return Ok(None) };
+            (Class::Integer, call(name, &sql!("{count}")))
+        }
+        ("lag" | "lead", [x, offset, default @ ..])
+            if x.is_exact && default.iter().all(|value| value.constant.is_some()) =>
+        {
+            let Some(offset) = row_count(offset) else { return Ok(None) };
+            let class = common_class(default.iter().chain([x]))?;
+            let otherwise: Sql = default.iter().map(|value| sql!(", {}", value.as_class(class))).collect();
+            let sql = call(name, &sql!("{}, {offset}{otherwise}", x.as_class(class)));
+            return Ok(Some(if default.is_empty() {
+                x.derived(class, sql).without_flag()
+            } else {
+                Value::new(class, sql)
+            }));
+        }
         ("lag" | "lead" | "first_value" | "last_value", [x]) => {
             return Ok(Some(x.derived(x.class, call(name, &x.sql)).without_flag()));
         }
         _ => return Ok(None),
     };
     Ok(Some(Value::new(class, sql)))
-}
-
-/// Translates a sum or an average in doubles. SQLite's `sum` is an integer if all its inputs are.
-fn sum_exactly(name: &Sql, x: &Value, is_distinct: bool, call: &dyn Fn(&Sql, &Sql) -> Sql) -> Outcome<Value> {
-    // DISTINCT must not merge large integers that round to one double.
-    let (sum, real) = (Sql::new("sum"), x.number()?.as_class(if is_distinct { Class::Numeric } else { Class::Real }));
-    let value = match name.as_str() {
-        "total" => Value::new(Class::Real, guard::finite(&sql!("coalesce({}, 0)", call(&sum, &real)))),
-        "sum" if x.class == Class::Numeric => {
-            let magnitude = guard::exact_in_double(&call(&sum, &sql!("abs({real})")));
-            let is_integer = if is_distinct { x.clone().without_flag().is_integer() } else { x.is_integer() };
-            // The minimum is 0 if any input is a real, and otherwise 1 if any is unknown.
-            let rank = sql!("CASE WHEN {real} IS NOT NULL THEN coalesce(2 * CAST({is_integer} AS INT), 1) END");
-            let storage = Storage::Flag(sql!("(nullif({}, 1) = 2)", call(&"min".into(), &rank)));
-            Value { storage, ..Value::new(x.class, sql!("CASE WHEN {magnitude} >= 0 THEN {} END", call(name, &real))) }
-        }
-        _ => Value::new(Class::Real, guard::finite(&call(name, &real))),
-    };
-    Ok(Value { is_approximate: !x.class.is_integer(), ..value })
 }
 
 fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
@@ -199,11 +224,11 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
         ("floor" | "ceil" | "ceiling", [x]) if x.class.is_integer() => return x.number().map(Some),
         ("floor" | "ceil" | "ceiling", [x]) => {
             return Ok(Some(
-                Value::new(x.class, sql!("{name}({})", x.real()?)).with_flag(x.is_exact, || x.is_integer()),
+                Value::new(x.number()?.class, sql!("{name}({})", x.real()?)).with_flag(x.is_exact, || x.is_integer()),
             ));
         }
         ("round", [x] | [x, _]) => {
-            let digits = values.get(1).map_or(Some(0), |digits| digits.constant.as_ref()?.as_integer());
+            let digits = values.get(1).map_or(Some(0), Value::whole_constant);
             let Some(digits @ 0..=15) = digits else { return Ok(None) };
             if x.is_exact {
                 return Ok(round_exactly(x, digits as u32)?.map(|sql| Value::new(Class::Real, sql)));
@@ -219,22 +244,20 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
         }
         ("trim" | "ltrim" | "rtrim", [_, _]) => (Class::Text, of_texts()?),
         ("trim" | "ltrim" | "rtrim", [x]) => (Class::Text, sql!("{name}({}, ' ')", x.text()?)),
-        ("lower", [x]) => (Class::Text, ascii_lower(&x.text()?)),
-        ("upper", [x]) => (Class::Text, ascii_upper(&x.text()?)),
+        ("lower", [x]) => (Class::Text, ascii_lower(&x.text()?, x.is_exact)),
+        ("upper", [x]) => (Class::Text, ascii_upper(&x.text()?, x.is_exact)),
         ("substr" | "substring", [x, start] | [x, start, _]) => {
             // Older versions of SQLite truncate these arguments to 32 bits.
             let narrow = |value: &Value| {
-                value.integer().map(|sql| if x.is_exact { sql!("CAST({sql} AS INTEGER)") } else { sql })
+                value
+                    .whole_constant()
+                    .map_or_else(|| value.integer(), |whole| Ok(sql!("CAST({whole} AS BIGINT)")))
+                    .map(|sql| if x.is_exact { sql!("CAST({sql} AS INTEGER)") } else { sql })
             };
             let length = values.get(2).map_or(Ok("1000000000".into()), narrow)?;
             (Class::Text, strict(substring(&x.text()?, &narrow(start)?, &length)))
         }
-        ("date", [x, modifiers @ ..]) => return Ok(format_time(DATE, x, modifiers)),
-        ("time", [x, modifiers @ ..]) => return Ok(format_time("%H:%M:%S", x, modifiers)),
-        ("datetime", [x, modifiers @ ..]) => return Ok(format_time("%Y-%m-%d %H:%M:%S", x, modifiers)),
-        ("strftime", [format, x, modifiers @ ..]) => {
-            return Ok(format.constant_text().and_then(|format| format_time(format, x, modifiers)));
-        }
+        ("json_extract" | "json_type", _) => return Ok(json_function::call(name, values)),
         _ => return Ok(None),
     };
     Ok(Some(Value::new(class, sql)))
@@ -257,5 +280,5 @@ fn round_exactly(x: &Value, digits: u32) -> Outcome<Option<Sql>> {
     let is_near_tie = sql!("abs({scaled} % 1 - 0.5) <= {scaled} * 1e-14 AND ({real} * {}) % 1 <> 0", 2u64 << digits);
     let checked =
         guard::unless(&sql!("{scaled} > 1e13 OR {is_near_tie}"), "round() meets a tie or a large number", &rounded);
-    Ok(if x.is_approximate { Some(rounded) } else { (digits <= MAX_EXACT_DIGITS).then_some(checked) })
+    Ok((digits <= MAX_EXACT_DIGITS).then_some(checked))
 }

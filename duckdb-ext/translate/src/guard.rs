@@ -24,8 +24,15 @@ pub fn exact_in_double(double: &Sql) -> Sql {
     sql!("{RANGE_CHECK}({double}, {})", 1u64 << 53)
 }
 
-/// Returns the value that all rows of a group have. SQLite would choose among several by its plan.
-pub fn uniform(value: &Sql, column: &str) -> Sql {
-    let varies = sql!("min({value}) <> max({value}) OR count({value}) NOT IN (0, count({value} IS NULL))");
-    unless(&varies, &format!("the column {column} has several values in one group"), &sql!("min({value})"))
+/// Returns the value of all rows of a group, or of those that tie for the first place in the clause
+/// `order`. SQLite would choose among several by its plan.
+pub fn uniform(value: &Sql, column: &str, order: &Sql) -> Sql {
+    let reason = format!("the column {column} has several values in one group");
+    if order.is_empty() {
+        let varies = sql!("min({value}) <> max({value}) OR count({value}) NOT IN (0, count({value} IS NULL))");
+        return unless(&varies, &reason, &sql!("min({value})"));
+    }
+    let [least, greatest] =
+        ["ASC NULLS FIRST", "DESC NULLS LAST"].map(|way| sql!("first({value}{order}, {value} {way})"));
+    unless(&sql!("{least} IS DISTINCT FROM {greatest}"), &reason, &least)
 }

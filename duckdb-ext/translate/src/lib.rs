@@ -10,16 +10,20 @@
 #![warn(missing_docs)]
 
 mod date_function;
+mod django_function;
 mod error;
 mod expression;
 mod function;
 mod guard;
 mod join;
+mod json_function;
 mod order;
 mod query;
 mod routed;
+pub mod runtime;
 mod scope;
 mod statement;
+mod sum_function;
 mod table;
 mod value;
 

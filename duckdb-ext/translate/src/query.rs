@@ -97,7 +97,7 @@ impl Scope<'_> {
             count,
             Expr::Literal(_) | Expr::Variable(_) | Expr::Unary(UnaryOperator::Negative, Expr::Literal(_))
         );
-        let count = self.value(count)?.constant.and_then(|count| count.as_integer()).filter(|_| is_plain);
+        let count = self.value(count)?.whole_constant().filter(|_| is_plain);
         Ok(u64::try_from(count.ok_or("its LIMIT or OFFSET is not a plain number")?)
             .unwrap_or(if_negative)
             .min(NO_LIMIT))
@@ -149,7 +149,13 @@ impl Scope<'_> {
         if group_by.is_some() || aggregates.any.get() {
             let key = |term| result_of(term, &results, |_| false)?.map_or_else(|| rows.value(term), Ok)?.sort_key();
             let keys = group_by.unwrap_or_default().iter().map(key).collect::<Outcome<Vec<_>>>()?;
-            let grouping = Grouping { keys, order: aggregates.extreme.take().unwrap_or_default() };
+            // SQLite may optimize a `min` or `max` away unless it is a result.
+            let is_decisive = role != Role::Exists
+                && !aggregates.is_extreme_ambiguous.get()
+                && !aggregates.has_window.get()
+                && columns.iter().any(is_extreme);
+            let extreme = aggregates.extreme.take().filter(|_| is_decisive || !self.is_exact());
+            let grouping = Grouping { keys, order: extreme.unwrap_or_default() };
             (results, order, tail) = output(&Scope { grouping: Some(&grouping), ..rows })?;
             if group_by.is_some() {
                 tail = sql!(" GROUP BY {}{tail}", grouping.keys.iter().joined(", "));
@@ -239,6 +245,11 @@ impl Scope<'_> {
     }
 }
 
+fn is_extreme(column: &ResultColumn<'_>) -> bool {
+    matches!(column, ResultColumn::Expr(Expr::FunctionCall { name, args: Some([_]), .. }, _)
+        if ["min", "max"].iter().any(|extreme| name.0.eq_ignore_ascii_case(extreme)))
+}
+
 /// Returns the select list of the results, which become columns `c0`, `c1` with distinct names.
 fn number(results: &mut [Column]) -> Sql {
     let mut selected = Vec::new();
@@ -322,7 +333,6 @@ fn merge_properties(value: &mut Value, other: &Value) -> Outcome<()> {
     let is_by_value =
         |part: &Value| part.class.is_integer() || part.class == Class::Numeric && part.storage == Storage::ByValue;
     value.storage = if is_by_value(value) && is_by_value(other) { Storage::ByValue } else { Storage::Unknown };
-    value.is_approximate |= other.is_approximate;
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use maniac_route::protocol::{Cell, MAX_ROWS, Query};
 use maniac_sqlite_format::{Schema, Table};
 
 use crate::error::{Outcome, Untranslatable};
+use crate::runtime::json;
 use crate::scope::{Budget, Relation, Scope};
 use crate::statement;
 use crate::table::columns_of;
@@ -15,9 +16,9 @@ use crate::value::{Class, Storage, Value};
 pub struct RoutedQuery {
     /// The query. Its columns are BIGINT, DOUBLE, VARCHAR or BLOB.
     pub sql: Sql,
-    /// For each result column, true if it mixes integers and reals. The next column of `sql` is
-    /// then 1 for an integer, 0 for a real, and NULL if that is unknown.
-    mixed: Vec<bool>,
+    /// The class of each result column. After one that mixes integers and reals, `sql` has a column
+    /// that is 1 for an integer, 0 for a real, and NULL if that is unknown.
+    classes: Vec<Class>,
 }
 
 impl RoutedQuery {
@@ -29,6 +30,9 @@ impl RoutedQuery {
         let relation = Resolver { query, schema, tables, budget: Budget::default() }.translate(&query.sql)?;
         relation.columns.iter().try_for_each(|column| column.readable().map(drop))?;
         let values = relation.columns.iter().map(|column| &column.value);
+        if values.clone().any(|value| value.class == Class::Instant) {
+            return Err(Untranslatable(format!("it returns {}", Class::Instant.describe())));
+        }
         let outputs = values.clone().map(|value| match value.class {
             Class::Numeric => sql!("CAST({} AS DOUBLE), CAST({} AS BIGINT)", value.sql, value.is_integer()),
             Class::Real => sql!("CAST({} AS DOUBLE)", value.sql),
@@ -43,12 +47,12 @@ impl RoutedQuery {
             relation.order.clause(),
             MAX_ROWS + 1
         );
-        Ok(RoutedQuery { sql, mixed: values.map(|value| value.class == Class::Numeric).collect() })
+        Ok(RoutedQuery { sql, classes: values.map(|value| value.class).collect() })
     }
 
     /// Returns the number of columns in SQLite's result.
     pub fn columns(&self) -> usize {
-        self.mixed.len()
+        self.classes.len()
     }
 
     /// Converts DuckDB's values to SQLite's. Both are listed row by row.
@@ -57,12 +61,15 @@ impl RoutedQuery {
     /// Returns the reason if the result is too large, or the storage class of a number is unknown.
     pub fn convert(&self, values: Vec<maniac_model::source::Value>) -> Outcome<Vec<Cell>> {
         let (mut cells, mut values) = (Vec::with_capacity(values.len()), values.into_iter().map(Cell::from));
-        for is_mixed in self.mixed.iter().cycle() {
+        for class in self.classes.iter().cycle() {
             let Some(cell) = values.next() else { break };
-            cells.push(match (cell, is_mixed.then(|| values.next()).flatten()) {
+            cells.push(match (cell, (*class == Class::Numeric).then(|| values.next()).flatten()) {
                 (Cell::Real(number), Some(Cell::Integer(1))) => Cell::Integer(number as i64),
                 (Cell::Real(number), Some(Cell::Null)) if number.trunc() == number => {
                     return Err("a whole number in its result may be an integer or a real; cast it to REAL".into());
+                }
+                (Cell::Text(tagged), _) if *class == Class::Json => {
+                    json::untagged(&String::from_utf8_lossy(&tagged))?.into()
                 }
                 (cell, _) => cell,
             });
@@ -115,6 +122,7 @@ pub fn exact_relation(name: &Sql, table: &MirrorTable, definition: &Table, profi
             Some(Representation::Numeric) => cast(Class::Numeric, ColumnType::Double),
             Some(Representation::Blob) => (Class::Ordered(ColumnType::Blob), stored),
             Some(Representation::Time(format)) => (Class::Time(format), stored),
+            Some(Representation::Instant) => (Class::Instant, stored),
             Some(Representation::UnixSeconds) => (Class::Integer, sql!("epoch_us({stored}) // 1000000")),
             None => (Class::Inexact, "NULL".into()),
         }

@@ -97,8 +97,6 @@ pub struct Budget {
     depth: Cell<usize>,
     bytes: Cell<usize>,
     aliases: Cell<usize>,
-    /// True if the expression that is being translated has an approximate operand.
-    pub has_approximate_operand: Cell<bool>,
 }
 
 impl Budget {
@@ -142,6 +140,8 @@ pub struct Aggregates {
     pub has_window: Cell<bool>,
     /// The order whose first row has the result of the last `min` or `max`.
     pub extreme: RefCell<Option<Sql>>,
+    /// True if there are several such orders, or a call has FILTER or DISTINCT.
+    pub is_extreme_ambiguous: Cell<bool>,
 }
 
 /// How an aggregate query reads a column outside of an aggregate.
@@ -223,8 +223,8 @@ impl<'a> Scope<'a> {
     pub fn read(&self, column: &Column) -> Outcome<Value> {
         let (name, value) = (&column.name, column.readable()?);
         match self.grouping.filter(|grouping| !grouping.keys.contains(&value.sql)) {
-            Some(_) if self.is_exact() => {
-                Ok(Value { sql: guard::uniform(&value.sql, name), ..value.clone().without_flag() })
+            Some(Grouping { order, .. }) if self.is_exact() => {
+                Ok(Value { sql: guard::uniform(&value.sql, name, order), ..value.clone().without_flag() })
             }
             Some(Grouping { order, .. }) => Ok(Value { sql: sql!("first({}{order})", value.sql), ..value.clone() }),
             None if self.grouping.is_some() => Ok(value.clone().without_flag()),

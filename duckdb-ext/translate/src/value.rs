@@ -7,6 +7,7 @@ use maniac_sqlite_format::{Affinity, Collation};
 
 use crate::error::{Outcome, Untranslatable};
 use crate::guard;
+use crate::runtime::{self, json};
 
 const UPPER: &str = "'ABCDEFGHIJKLMNOPQRSTUVWXYZ'";
 const LOWER: &str = "'abcdefghijklmnopqrstuvwxyz'";
@@ -24,6 +25,10 @@ pub enum Class {
     Text,
     /// A text in SQLite, and a DATE or a TIMESTAMP in DuckDB.
     Time(TimeFormat),
+    /// A TIMESTAMP whose text in SQLite has an unknown number of digits in its fraction.
+    Instant,
+    /// A number or a text from a JSON document, which DuckDB holds as a tagged text.
+    Json,
     /// A type whose values can only be compared with each other, such as a timestamp.
     Ordered(ColumnType),
     /// The mirror has not kept the storage class, as in a column without a type.
@@ -52,6 +57,9 @@ impl Class {
         match (self, other) {
             (Class::Null, class) | (class, Class::Null) => Ok(class),
             _ if self == other => Ok(self),
+            // The conversion fails at run time if the value has the other class.
+            (Class::Json, class) | (class, Class::Json) if class.is_number() => Ok(Class::Numeric),
+            (Class::Json, class) | (class, Class::Json) if class.is_text() => Ok(Class::Text),
             _ if self.is_integer() && other.is_integer() => Ok(Class::Integer),
             _ if self.is_number() && other.is_number() => Ok(Class::Numeric),
             _ if self.is_text() && other.is_text() => Ok(Class::Text),
@@ -66,6 +74,8 @@ impl Class {
             Class::Real => "a real".into(),
             Class::Numeric => "a number that may be an integer or a real".into(),
             Class::Text | Class::Time(_) => "a text".into(),
+            Class::Instant => "a time whose column mixes formats".into(),
+            Class::Json => "a value from JSON".into(),
             Class::Ordered(column_type) => format!("a {column_type}"),
             Class::Unknown | Class::Missing | Class::Inexact => "a value of no fixed type".into(),
         }
@@ -97,8 +107,6 @@ pub struct Value {
     pub is_exact: bool,
     pub affinity: Option<Affinity>,
     pub storage: Storage,
-    /// True if the value depends on a sum of reals, whose last digits vary between executions.
-    pub is_approximate: bool,
 }
 
 impl Value {
@@ -112,7 +120,6 @@ impl Value {
             is_exact: false,
             affinity: None,
             storage: Storage::Unknown,
-            is_approximate: false,
         }
     }
 
@@ -138,6 +145,19 @@ impl Value {
 
     pub fn constant_text(&self) -> Option<&str> {
         self.constant.as_ref()?.as_str()
+    }
+
+    /// Returns a constant that is a whole number. JavaScript binds such numbers as reals.
+    pub fn whole_constant(&self) -> Option<i64> {
+        match *self.constant.as_ref()? {
+            Constant::Real(number) if number.trunc() == number && number.abs() < 1e15 => Some(number as i64),
+            ref other => other.as_integer(),
+        }
+    }
+
+    /// Returns a value of the class `Json` without the check that only its comparison needs.
+    fn tagged(&self) -> Sql {
+        Sql::unchecked(self.sql.strip_prefix(json::KEY).unwrap_or(&self.sql).to_string())
     }
 
     /// Returns an expression that is an integer in the same rows as this one.
@@ -171,6 +191,7 @@ impl Value {
     pub fn is_integer(&self) -> Sql {
         let sql = &self.sql;
         match &self.storage {
+            _ if self.class == Class::Json => sql!("suffix({}, 'i')", self.tagged()),
             _ if self.class != Class::Numeric => sql!("{}", self.class.is_integer()),
             Storage::Unknown => sql!("nullif(trunc({sql}) = {sql}, true)"),
             Storage::ByValue => sql!("(trunc({sql}) = {sql})"),
@@ -191,6 +212,8 @@ impl Value {
     pub fn as_class(&self, class: Class) -> Sql {
         let cast = |to: &'static str| sql!("CAST({} AS {to})", self.sql);
         match (self.class, class) {
+            (Class::Json, Class::Real | Class::Numeric) => sql!("{}({})", json::NUMBER, self.tagged()),
+            (Class::Json, Class::Text) => sql!("{}({})", json::TEXT, self.tagged()),
             (Class::Numeric, _) if self.is_exact => self.sql.clone(),
             (Class::Integer, Class::Numeric) if self.is_exact => guard::exact_in_double(&cast("DOUBLE")),
             (own, Class::Real | Class::Numeric) if own != Class::Real => cast("DOUBLE"),
@@ -203,6 +226,11 @@ impl Value {
 
     /// Returns the value as a BIGINT or a DOUBLE.
     pub fn number(&self) -> Outcome<Value> {
+        if self.class == Class::Json {
+            return Ok(self
+                .derived(Class::Numeric, self.as_class(Class::Numeric))
+                .with_flag(true, || self.is_integer()));
+        }
         let class = if self.class.is_integer() { Class::Integer } else { self.class };
         self.require(class.is_number(), "a number").map(|()| self.derived(class, self.as_class(class)))
     }
@@ -217,7 +245,7 @@ impl Value {
 
     pub fn text(&self) -> Outcome<Sql> {
         match self.class {
-            Class::Text | Class::Time(_) => Ok(self.as_class(Class::Text)),
+            Class::Text | Class::Time(_) | Class::Json => Ok(self.as_class(Class::Text)),
             class => self.require(class.is_integer(), "a text").and_then(|()| Ok(self.number()?.as_class(Class::Text))),
         }
     }
@@ -238,10 +266,11 @@ impl Value {
     pub fn collated(&self, class: Class, collation: Option<&Collation>) -> Outcome<Sql> {
         let sql = self.as_class(class);
         match (class, collation) {
-            (Class::Unknown | Class::Missing | Class::Inexact, _) => {
+            (Class::Unknown | Class::Missing | Class::Inexact | Class::Instant, _)
+            | (Class::Json, Some(Collation::NoCase | Collation::Rtrim | Collation::Other(_))) => {
                 Err(Untranslatable(format!("it compares {}", class.describe())))
             }
-            (Class::Text, Some(Collation::NoCase)) => Ok(ascii_lower(&sql)),
+            (Class::Text, Some(Collation::NoCase)) => Ok(ascii_lower(&sql, self.is_exact)),
             (Class::Text, Some(Collation::Rtrim)) => Ok(sql!("rtrim({sql}, ' ')")),
             (Class::Text | Class::Time(_), Some(Collation::Other(name))) => {
                 Err(Untranslatable(format!("it uses the application's collation {name}")))
@@ -285,9 +314,6 @@ impl Value {
 
     /// Returns the two operands of a test for equality.
     pub fn compared_with(&self, right: &Value) -> Outcome<(Sql, Sql)> {
-        if self.is_approximate && right.is_approximate {
-            return Err("it tests two sums of reals for equality".into());
-        }
         self.with_affinity_of(right)?.operands(&right.with_affinity_of(self)?)
     }
 
@@ -295,7 +321,7 @@ impl Value {
     pub fn compare(&self, sign: &'static str, right: &Value) -> Outcome<Sql> {
         let (left, right) = (self.with_affinity_of(right)?, right.with_affinity_of(self)?);
         let may_become_number = |text: &Value, other: &Value| {
-            text.class == Class::Text
+            (text.class == Class::Text || text.class == Class::Json && !other.class.is_number())
                 && text.constant.is_none()
                 && !text.has_numeric_affinity()
                 && other.has_numeric_affinity()
@@ -314,18 +340,28 @@ impl Value {
 
     /// Compares a time with a constant text without formatting it, so that DuckDB can skip rows.
     fn time_range(&self, sign: &'static str, right: &Value) -> Option<Sql> {
-        let (Class::Time(format), None | Some(Collation::Binary)) = (self.class, self.collation_with(right)) else {
-            return None;
+        let format = match (self.class, self.collation_with(right)) {
+            (Class::Time(format), None | Some(Collation::Binary)) => format,
+            (Class::Instant, None | Some(Collation::Binary)) => TimeFormat::MICROSECONDS,
+            _ => return None,
         };
         let (time, constant) = (&self.sql, right.constant_text()?);
         let (start, end) = (|| format.earliest(|text| text >= constant), || format.earliest(|text| text > constant));
-        match sign {
-            "<" | ">=" => Some(sql!("{time} {sign} {}", start())),
-            "<=" => Some(sql!("{time} < {}", end())),
-            ">" => Some(sql!("{time} >= {}", end())),
-            "=" => Some(sql!("({time} >= {} AND {time} < {})", start(), end())),
-            _ => None,
-        }
+        let range = match sign {
+            "<" | ">=" => sql!("{time} {sign} {}", start()),
+            "<=" => sql!("{time} < {}", end()),
+            ">" => sql!("{time} >= {}", end()),
+            "=" => sql!("({time} >= {} AND {time} < {})", start(), end()),
+            _ => return None,
+        };
+        // Only the first time that reaches the constant can have spellings on both sides of it.
+        let reaches_fraction = constant.len() + usize::from(!matches!(sign, "<" | ">=")) > "YYYY-MM-DD HH:MM:SS".len();
+        Some(match self.class == Class::Instant && reaches_fraction {
+            true => {
+                guard::unless(&sql!("{time} = {}", start()), "a comparison depends on the format of a time", &range)
+            }
+            false => range,
+        })
     }
 
     fn require(&self, holds: bool, expected: &str) -> Outcome<()> {
@@ -338,13 +374,13 @@ pub fn common_class<'v>(values: impl IntoIterator<Item = &'v Value>) -> Outcome<
     values.into_iter().try_fold(Class::Null, |class, value| class.union(value.class))
 }
 
-/// SQLite folds the case of ASCII letters only.
-pub fn ascii_lower(sql: &Sql) -> Sql {
-    fold_case(sql, "lower", UPPER, LOWER)
+/// SQLite folds the case of ASCII letters only. A view must also work without the extension.
+pub fn ascii_lower(sql: &Sql, is_routed: bool) -> Sql {
+    if is_routed { sql!("{}({sql})", runtime::LOWER) } else { fold_case(sql, "lower", UPPER, LOWER) }
 }
 
-pub fn ascii_upper(sql: &Sql) -> Sql {
-    fold_case(sql, "upper", LOWER, UPPER)
+pub fn ascii_upper(sql: &Sql, is_routed: bool) -> Sql {
+    if is_routed { sql!("{}({sql})", runtime::UPPER) } else { fold_case(sql, "upper", LOWER, UPPER) }
 }
 
 /// DuckDB's own function is much faster than `translate`, and equivalent on ASCII text.

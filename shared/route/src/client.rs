@@ -58,7 +58,7 @@ impl MirrorClient {
                 match receive(&stream)? {
                     Reply::Done(outcome) => return Ok(outcome),
                     Reply::Heartbeat if should_continue() => {}
-                    Reply::Heartbeat => return Ok(Err(Refusal::Unsupported("it took too long in the mirror".into()))),
+                    Reply::Heartbeat => return Ok(Err(Refusal::Unsupported("it was interrupted".into()))),
                 }
             }
         };

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The protocol's version. It is part of the socket's name, so other versions never connect.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 
 /// The maximum length of a message in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 256 << 20;
@@ -132,6 +132,10 @@ pub struct Query {
     pub custom_functions: Vec<String>,
     /// The order that decides ties.
     pub input_order: InputOrder,
+    /// True if SQLite compensates the rounding errors of a sum, as it does since 3.43.
+    pub compensates_sums: bool,
+    /// True if SQLite's date functions never round a fraction up to the next second.
+    pub truncates_times: bool,
 }
 
 /// A request to run a query.
@@ -147,6 +151,8 @@ pub struct Request {
     pub max_wait: Duration,
     /// True if the mirror only checks that it can run the query, and returns no rows.
     pub is_dry_run: bool,
+    /// The time after which the mirror gives up, including the wait for `version`.
+    pub time_limit: Option<Duration>,
 }
 
 /// The result of a query.
@@ -163,7 +169,7 @@ pub struct Answer {
 /// The reason why a query must run in SQLite.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The mirror is down or behind. The next attempt may succeed.
+    /// The mirror is down, behind or too slow. The next attempt may succeed.
     Unavailable(String),
     /// The mirror cannot guarantee SQLite's result for this query and this data.
     Unsupported(String),

@@ -80,6 +80,26 @@ impl<'t> StatementText<'t> {
         hasher.finish()
     }
 
+    /// Puts single quotes around the tokens in double quotes that SQLite reads as strings.
+    /// `resolves` returns false if SQLite finds an unknown column in a statement. A name in
+    /// backticks is never a string.
+    pub fn with_standard_strings(&self, resolves: impl Fn(&str) -> bool) -> String {
+        let requoted = |tokens: &[&Token<'_>], quote: &str| {
+            let mut sql = self.sql.to_string();
+            for token in tokens.iter().rev() {
+                let content = token.unquoted().replace(quote, &quote.repeat(2));
+                sql.replace_range(token.start..token.end(), &format!(" {quote}{content}{quote} "));
+            }
+            sql
+        };
+        let mut quoted: Vec<_> = self.tokens.iter().filter(|token| token.text.starts_with('"')).collect();
+        if quoted.is_empty() || resolves(&requoted(&quoted, "`")) {
+            return self.sql.to_string();
+        }
+        quoted.retain(|token| !resolves(&requoted(&[token], "`")));
+        requoted(&quoted, "'")
+    }
+
     /// Numbers the parameters, and replaces real literals and constant times by further ones.
     /// `names` has the name of each parameter by its index, as SQLite reports it.
     pub fn parameterized(&self, names: &[String]) -> Parameterized {

@@ -15,15 +15,13 @@ use serde_json::json;
 use crate::environment::{ProgressCheck, compile, describe, holds_snapshot, while_reading};
 use crate::error::Result;
 use crate::state::RouterState;
+use crate::time_limit;
 
 /// The offset of the schema cookie in a database's header.
 const SCHEMA_COOKIE: usize = 40;
 /// A query waits for a lagging mirror for half of its expected gain, but no longer than this.
 const MAX_WAIT_MS: f64 = 1000.0;
 const MAX_WAIT_WITH_HINT: Duration = Duration::from_secs(10);
-/// A query in the mirror is cancelled after this time plus a multiple of its cost in the store.
-const MIN_TIMEOUT_MS: f64 = 1000.0;
-const TIMEOUT_FACTOR: f64 = 2.0;
 /// A refused query is tried again after this multiple of the time that the attempt has wasted.
 const RETRY_FACTOR: u32 = 200;
 
@@ -138,11 +136,11 @@ impl Decision {
                 let gain = Duration::from_secs_f64(((store_ms - mirror_ms) / 2.0).clamp(0.0, MAX_WAIT_MS) / 1e3);
                 let max_wait = if self.is_hinted { MAX_WAIT_WITH_HINT } else { gain };
                 let is_pinned = holds_snapshot(db) || router.is_at_fixed_version;
-                let request = Request { query, version: self.version.0, is_pinned, max_wait, is_dry_run };
-                let is_overdue =
-                    || !self.is_hinted && millis(start.elapsed()) > MIN_TIMEOUT_MS + TIMEOUT_FACTOR * store_ms;
+                let limited = self.work.filter(|_| !self.is_hinted && !is_dry_run);
+                let time_limit = limited.and_then(|work| time_limit::of(self.shape, &work, store_ms));
+                let request = Request { query, version: self.version.0, is_pinned, max_wait, is_dry_run, time_limit };
                 let (mut client, mut progress) = (router.state.lock().client, ProgressCheck::new(db));
-                let outcome = client.query(tier, &request, &mut || progress.should_continue() && !is_overdue());
+                let outcome = client.query(tier, &request, &mut || progress.should_continue());
                 progress.finish()?;
                 router.state.lock().client = client;
                 outcome
@@ -167,6 +165,10 @@ impl Decision {
         let mut state = router.state.lock();
         if let (Some(work), Some(time), Some(_)) = (self.work, engine_time, self.tier) {
             state.estimator.observe(self.shape, &work, self.choice.engine, millis(time));
+            // A rule has overridden the costs if the mirror has given up.
+            if (self.choice.engine, self.choice.stage) == (Engine::Store, Stage::Rule) {
+                time_limit::observe(self.shape, &work, millis(time));
+            }
         }
         state.record(sql, self.choice, millis(elapsed));
     }

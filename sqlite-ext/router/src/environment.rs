@@ -8,6 +8,10 @@ use rusqlite::{Connection, Result, Row, Statement, ffi};
 
 use crate::values::{bind, cell_of, parameter_names};
 
+/// Observes how this version of SQLite rounds sums and times.
+const ROUNDING: &str = "SELECT sum(column1) IS 1, datetime('2000-01-01 00:00:59.999999', '+1 day') \
+    IS '2000-01-02 00:00:59' FROM (VALUES (1e100), (1.0), (-1e100))";
+
 /// Runs `work` in a read transaction, in which the connection has the current schema.
 pub fn while_reading<T, E: From<rusqlite::Error>>(
     db: &Connection,
@@ -78,7 +82,9 @@ pub fn describe(db: &Connection, sql: &str, parameters: &[Cell]) -> Result<Resul
     if texts(db, "SELECT name FROM temp.sqlite_master")?.iter().any(|name| text.mentions(name)) {
         return Ok(Err("it names a temporary object"));
     }
-    let Parameterized { sql, constants } = text.parameterized(&names);
+    let is_unknown = |error: rusqlite::Error| error.to_string().starts_with("no such column");
+    let standard = text.with_standard_strings(|sql| !db.prepare(sql).is_err_and(is_unknown));
+    let Parameterized { sql, constants } = StatementText::new(&standard).parameterized(&names);
     let list: String = constants.iter().flat_map(|constant| [", ", constant]).collect();
     let mut statement = db.prepare(&format!("SELECT 'É' < 'é' COLLATE NOCASE AND 'z' < 'É' COLLATE NOCASE{list}"))?;
     bind(&mut statement, parameters)?;
@@ -91,7 +97,15 @@ pub fn describe(db: &Connection, sql: &str, parameters: &[Cell]) -> Result<Resul
     parameters.extend((1..=constants.len()).map(|column| cell_of(row.get_ref_unwrap(column))));
     // `PRAGMA case_sensitive_like` also defines a function.
     let custom_functions = texts(db, "SELECT name FROM main.pragma_function_list WHERE NOT builtin")?;
-    Ok(Ok(Query { sql, parameters, custom_functions, input_order: program.input_order() }))
+    let (compensates_sums, truncates_times) = db.query_row(ROUNDING, [], |row| row.try_into())?;
+    Ok(Ok(Query {
+        sql,
+        parameters,
+        custom_functions,
+        input_order: program.input_order(),
+        compensates_sums,
+        truncates_times,
+    }))
 }
 
 fn texts(db: &Connection, sql: &str) -> Result<Vec<String>> {

@@ -35,7 +35,7 @@ pub struct RouterState {
     pub(crate) programs: LruCache<String, ([u8; 4], Arc<Program>)>,
     /// The reason why the mirror has refused a shape of query, and the time of the next attempt.
     pub(crate) refusals: LruCache<u64, (String, Instant)>,
-    /// The last routed queries, newest first. String>,
+    /// The last routed queries, newest first.
     pub log: VecDeque<LoggedQuery>,
 }
 

@@ -9,6 +9,7 @@
 mod executor;
 mod profiles;
 mod server;
+mod slow_queries;
 mod snapshot;
 
 pub use server::RouteServer;

@@ -48,7 +48,7 @@ impl TableProfile {
                 RowChange::Delete(_) => (None, true),
                 RowChange::Update { new, .. } => (new[index].as_ref(), new[index].is_some()),
             };
-            self.may_be_repaired |= removes && column.representation().is_none();
+            self.may_be_repaired |= removes && !column.is_lossless();
             added.into_iter().for_each(|value| column.add(value));
         }
     }

@@ -13,10 +13,12 @@ use maniac_host::Activity;
 use maniac_host::sessions::Sessions;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Identity;
+use maniac_route::StatementText;
 use maniac_route::protocol::{Address, HEARTBEAT_INTERVAL, Refusal, Reply, Request, Tier, receive, send};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use super::executor::{Executor, PROFILING};
+use super::slow_queries::SlowQueries;
 use crate::mirror::Mirror;
 
 /// The interval at which a server updates its profiles, and a standby tries to take over.
@@ -37,6 +39,7 @@ pub struct RouteServer {
 
 struct Shared {
     executor: Executor,
+    slow_queries: Mutex<SlowQueries>,
     is_stopping: AtomicBool,
     queries: AtomicUsize,
     /// Each query holds this for reading while it may use a connection to DuckDB.
@@ -70,8 +73,13 @@ impl RouteServer {
         };
         let name = RouteServer::address_of(&mirror.source.identity())?.socket(tier);
         let executor = Executor::new(mirror, sessions)?;
-        let shared =
-            Arc::new(Shared { executor, is_stopping: false.into(), queries: 0.into(), running: RwLock::default() });
+        let shared = Arc::new(Shared {
+            executor,
+            slow_queries: Mutex::default(),
+            is_stopping: false.into(),
+            queries: 0.into(),
+            running: RwLock::default(),
+        });
         let listener = Arc::new(match LocalListener::bind(&name, TICK) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => OnceLock::new(),
             bound => bound.map_err(|error| Error::source(format!("cannot listen for routed queries: {error}")))?.into(),
@@ -136,12 +144,17 @@ impl Shared {
     /// query when the router has left.
     fn supervise(&self, stream: &LocalStream, request: &Request) -> io::Result<()> {
         let deadline = Instant::now() + request.max_wait.min(IO_TIMEOUT) + HEARTBEAT_INTERVAL;
-        let (activity, is_prepared, (sender, receiver)) =
-            (&Arc::<Activity>::default(), &AtomicBool::new(false), mpsc::channel());
+        let (start, shape) = (Instant::now(), StatementText::new(&request.query.sql).shape());
+        let limit = request.time_limit.unwrap_or(Duration::MAX);
+        if self.slow_queries.lock().would_exceed(shape, limit, start) {
+            return send(stream, &unavailable("it has recently taken too long in the mirror"));
+        }
+        let (activity, prepared_at, (sender, receiver)) =
+            (&Arc::<Activity>::default(), &OnceLock::new(), mpsc::channel());
         let work = move || {
             threads::report_panics();
             let prepared = self.executor.prepare(request, deadline);
-            is_prepared.store(true, Ordering::Release);
+            prepared_at.get_or_init(Instant::now);
             drop(sender.send(prepared.and_then(|query| {
                 if request.is_dry_run { Ok(query.describe()) } else { query.run(activity.clone()) }
             })));
@@ -149,14 +162,17 @@ impl Shared {
         thread::scope(|scope| {
             let worker = builder().spawn_scoped(scope, work)?;
             let outcome = loop {
-                let reply = match receiver.recv_timeout(HEARTBEAT_INTERVAL) {
+                let reply = match receiver.recv_timeout(HEARTBEAT_INTERVAL.min(limit.saturating_sub(start.elapsed()))) {
                     Ok(outcome) => Reply::Done(outcome),
                     Err(RecvTimeoutError::Disconnected) => {
                         Reply::Done(Err(Refusal::Unsupported("the mirror has panicked".into())))
                     }
                     Err(_) if self.is_stopping() => unavailable("the mirror is down"),
-                    Err(_) if Instant::now() > deadline && !is_prepared.load(Ordering::Acquire) => {
-                        unavailable(PROFILING)
+                    Err(_) if Instant::now() > deadline && prepared_at.get().is_none() => unavailable(PROFILING),
+                    Err(_) if start.elapsed() >= limit => {
+                        let wasted = prepared_at.get().map(Instant::elapsed).unwrap_or_default();
+                        self.slow_queries.lock().record(shape, wasted, Instant::now());
+                        unavailable("it took too long in the mirror")
                     }
                     Err(_) => Reply::Heartbeat,
                 };

@@ -27,6 +27,8 @@ pub enum Representation {
     Blob,
     /// Text in one format.
     Time(TimeFormat),
+    /// Text in [`TimeFormat::SECONDS`] with up to six further digits. Only the time is recovered.
+    Instant,
     /// Integers that count seconds since 1970.
     UnixSeconds,
 }
@@ -58,6 +60,7 @@ impl Representation {
             (R::Text, Value::Text(text), _) => is_utf8(text) && !text.contains(&0),
             (R::Time(format), Value::Text(text), T::Date) => format.matches(text, integer * MICROS_PER_DAY),
             (R::Time(format), Value::Text(text), _) => format.matches(text, integer),
+            (R::Instant, Value::Text(text), _) => TimeFormat::matches_any_fraction(text, integer),
             (R::UnixSeconds, Value::Integer(seconds), _) => seconds.checked_mul(1_000_000) == Some(integer),
             _ => false,
         }
@@ -82,7 +85,7 @@ impl ColumnProfile {
             T::Json | T::Uuid | T::Time => vec![R::Text],
             T::Blob => vec![R::Blob],
             T::Date => vec![R::Time(TimeFormat::DATE)],
-            T::Timestamp => TimeFormat::all().map(R::Time).chain([R::UnixSeconds]).collect(),
+            T::Timestamp => TimeFormat::all().map(R::Time).chain([R::Instant, R::UnixSeconds]).collect(),
         };
         ColumnProfile { column_type, candidates }
     }
@@ -95,6 +98,11 @@ impl ColumnProfile {
     /// Adds a value of the source.
     pub fn add(&mut self, value: &Value<'_>) {
         self.candidates.retain(|candidate| candidate.recovers(value, self.column_type));
+    }
+
+    /// Returns true if the values can be recovered with their spelling.
+    pub fn is_lossless(&self) -> bool {
+        !matches!(self.representation(), None | Some(Representation::Instant))
     }
 
     /// Returns the representation of all values, or `None` if they cannot be recovered.

@@ -28,6 +28,10 @@ pub struct TimeFormat {
 impl TimeFormat {
     /// `YYYY-MM-DD`.
     pub const DATE: TimeFormat = TimeFormat { separator: "", precision: Precision::Days, zone: "" };
+    /// `YYYY-MM-DD HH:MM:SS`.
+    pub const SECONDS: TimeFormat = TimeFormat { separator: " ", precision: Precision::Seconds, zone: "" };
+    /// `YYYY-MM-DD HH:MM:SS.SSSSSS`.
+    pub const MICROSECONDS: TimeFormat = TimeFormat { precision: Precision::Microseconds, ..TimeFormat::SECONDS };
 
     /// Returns all formats.
     pub fn all() -> impl Iterator<Item = TimeFormat> {
@@ -45,6 +49,22 @@ impl TimeFormat {
     /// Returns true if the format has fractions of a second.
     pub fn has_fraction(self) -> bool {
         !matches!(self.precision, Precision::Days | Precision::Seconds)
+    }
+
+    /// Returns true if a space precedes the time, and no zone follows it.
+    pub fn is_plain_timestamp(self) -> bool {
+        (self.separator, self.zone) == (" ", "")
+    }
+
+    /// Like `matches`, for [`TimeFormat::SECONDS`] with a fraction of up to six digits.
+    pub fn matches_any_fraction(text: &[u8], micros: i64) -> bool {
+        text.split_at_checked(Self::SECONDS.length(micros)).is_some_and(|(seconds, fraction)| {
+            let is_fraction = match fraction {
+                [b'.', digits @ ..] => (1..=6).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit),
+                other => other.is_empty(),
+            };
+            is_fraction && Self::SECONDS.matches(seconds, micros)
+        })
     }
 
     /// Returns true if `text`, which a mirror has read as `micros` since 1970, has this format.

@@ -1,0 +1,25 @@
+//! Translates the JSON functions of a routed query.
+
+use maniac_model::sql::{literal, sql};
+
+use crate::runtime::json::{EXTRACT, KEY, TYPE, is_plain_path};
+use crate::value::{Class, Value};
+
+/// Translates `json_extract`, `json_type` or `->>` with a constant path.
+pub fn call(name: &str, arguments: &[Value]) -> Option<Value> {
+    let [document @ Value { class: Class::Text, is_exact: true, .. }, path] = arguments else { return None };
+    let is_word = |key: &str| {
+        key.starts_with(|first: char| first.is_ascii_alphabetic())
+            && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+    };
+    let path = match path.constant_text()? {
+        key if name == "->>" && is_word(key) => literal(&format!("$.{key}")),
+        path if is_plain_path(path) => literal(path),
+        _ => return None,
+    };
+    let sql = match name {
+        "json_type" => sql!("{TYPE}({}, {path})", document.sql),
+        _ => sql!("{KEY}({EXTRACT}({}, {path}))", document.sql),
+    };
+    Some(Value::new(Class::Json, sql))
+}

@@ -1,0 +1,165 @@
+//! Reads scalars from JSON documents as SQLite does (<https://sqlite.org/json1.html>).
+//!
+//! The storage class of such a scalar varies by row, so DuckDB holds it as a *tagged* text. Tagged
+//! texts sort as SQLite's values do:
+//!
+//! | value | tagged text |
+//! |---|---|
+//! | number | `n`, a double as 16 hexadecimal digits that keep its order, then `i` or `r` |
+//! | text | `t`, then the text |
+
+use maniac_model::source::Value;
+
+use super::{Checked, json_syntax, number};
+
+/// The name of [`extract`].
+pub const EXTRACT: &str = "_maniac_json_extract";
+/// The name of [`type_of`].
+pub const TYPE: &str = "_maniac_json_type";
+/// The name of [`key`].
+pub const KEY: &str = "_maniac_json_key";
+/// The name of [`to_number`].
+pub const NUMBER: &str = "_maniac_json_number";
+/// The name of [`to_text`].
+pub const TEXT: &str = "_maniac_json_text";
+
+const UNUSUAL: &str = "a JSON document is not one that all versions of SQLite read alike";
+const SIGN: u64 = 1 << 63;
+
+enum Step<'p> {
+    Key(&'p str),
+    Index(usize),
+}
+
+/// Splits the first step from a path without its `$`.
+fn step(path: &str) -> Option<(Step<'_>, &str)> {
+    if let Some(rest) = path.strip_prefix('[') {
+        let (digits, rest) = rest.split_once(']').filter(|_| !rest.starts_with('+'))?;
+        return Some((Step::Index(digits.parse::<u16>().ok()?.into()), rest));
+    }
+    let rest = path.strip_prefix('.')?;
+    let (key, rest) = match rest.strip_prefix('"') {
+        Some(quoted) => quoted.split_once('"')?,
+        None => rest.split_at(rest.find(['.', '[']).unwrap_or(rest.len())),
+    };
+    (!key.is_empty() && !key.contains(['\\', '"'])).then_some((Step::Key(key), rest))
+}
+
+/// Returns true if a path has only plain keys and indexes.
+pub(crate) fn is_plain_path(path: &str) -> bool {
+    std::iter::successors(path.strip_prefix('$'), |rest| Some(step(rest)?.1)).any(str::is_empty)
+}
+
+fn split_value(text: &str) -> Checked<(&str, &str)> {
+    json_syntax::split_value(text).ok_or(UNUSUAL)
+}
+
+/// Returns a member of a valid value. SQLite takes the first of several with one key.
+fn member<'d>(mut rest: &'d str, step: &Step<'_>) -> Checked<Option<&'d str>> {
+    let (mut separator, mut index) = (if let Step::Key(_) = step { '{' } else { '[' }, 0);
+    while let Some(item) = rest.strip_prefix(separator).filter(|item| !item.trim_ascii_start().starts_with(['}', ']']))
+    {
+        let (first, after) = split_value(item)?;
+        let (is_wanted, (value, after)) = match step {
+            Step::Index(wanted) => (index == *wanted, (first, after)),
+            // Older versions compare keys without decoding their escapes.
+            Step::Key(_) if first.contains('\\') => return Err(UNUSUAL),
+            Step::Key(wanted) => (first[1..first.len() - 1] == **wanted, split_value(&after[1..])?),
+        };
+        if is_wanted {
+            return Ok(Some(value));
+        }
+        (rest, separator, index) = (after, ',', index + 1);
+    }
+    Ok(None)
+}
+
+fn find<'d>(document: &'d str, path: &str) -> Checked<Option<&'d str>> {
+    let ((mut value, ""), Some(mut path)) = (split_value(document)?, path.strip_prefix('$')) else {
+        return Err(UNUSUAL);
+    };
+    while let Some((step, rest)) = step(path) {
+        let Some(found) = member(value, &step)? else { return Ok(None) };
+        (value, path) = (found, rest);
+    }
+    Ok(Some(value))
+}
+
+/// Returns the tagged result of `json_extract` for a plain path.
+///
+/// # Errors
+/// Fails unless the document is standard JSON, and the value is a scalar that is certain.
+pub fn extract(document: &str, path: &str) -> Checked<Option<String>> {
+    let Some(value) = find(document, path)? else { return Ok(None) };
+    let (number, class) = match value.as_bytes()[0] {
+        b'n' => return Ok(None),
+        b'{' | b'[' => return Err("it extracts an object or an array from JSON"),
+        b'"' if !value.contains('\\') => return Ok(Some(["t", &value[1..value.len() - 1]].concat())),
+        b'"' => {
+            let text = serde_json::from_str::<String>(value).ok().filter(|text| !text.contains('\0'));
+            return Ok(Some(["t", &text.ok_or(UNUSUAL)?].concat()));
+        }
+        b't' => (1.0, 'i'),
+        b'f' => (0.0, 'i'),
+        _ => match number::parse(value) {
+            Some(Value::Integer(number)) if number.unsigned_abs() < 1 << f64::MANTISSA_DIGITS => (number as f64, 'i'),
+            Some(Value::Real(number)) => (number, 'r'),
+            _ => return Err("a number in JSON has an exponent or too many digits"),
+        },
+    };
+    let ordered = if number < 0.0 { !number.to_bits() } else { number.to_bits() | SIGN };
+    let digits = (0..16).rev().map(|place| char::from(b"0123456789abcdef"[(ordered >> (4 * place)) as usize & 15]));
+    Ok(Some(['n'].into_iter().chain(digits).chain([class]).collect()))
+}
+
+/// Returns the tagged result of `json_type` for a plain path.
+///
+/// # Errors
+/// Fails unless the document is standard JSON.
+pub fn type_of(document: &str, path: &str) -> Checked<Option<String>> {
+    let name = find(document, path)?.map(|value| match value.as_bytes()[0] {
+        b'n' | b't' | b'f' => value,
+        b'{' => "object",
+        b'[' => "array",
+        b'"' => "text",
+        _ if value.contains(['.', 'e', 'E']) => "real",
+        _ => "integer",
+    });
+    Ok(name.map(|name| ["t", name].concat()))
+}
+
+/// Returns a tagged text unchanged, so that it can be compared with others.
+///
+/// # Errors
+/// Fails for a whole real, which equals an integer with another tag.
+pub fn key(tagged: &str) -> Checked<&str> {
+    let is_whole_real = tagged.ends_with('r') && to_number(tagged).is_ok_and(|number| number.trunc() == number);
+    if is_whole_real { Err("a real in JSON is a whole number; cast it to REAL") } else { Ok(tagged) }
+}
+
+/// Returns a tagged number.
+///
+/// # Errors
+/// Fails for a text.
+pub fn to_number(tagged: &str) -> Checked<f64> {
+    let ordered = tagged.strip_prefix('n').and_then(|digits| u64::from_str_radix(digits.get(..16)?, 16).ok());
+    let ordered = ordered.ok_or("it uses a text from JSON as a number")?;
+    Ok(f64::from_bits(if ordered & SIGN == 0 { !ordered } else { ordered ^ SIGN }))
+}
+
+/// Returns a tagged text without its tag.
+///
+/// # Errors
+/// Fails for a number.
+pub fn to_text(tagged: &str) -> Checked<&str> {
+    tagged.strip_prefix('t').ok_or("it uses a number from JSON as a text")
+}
+
+/// Returns SQLite's value.
+pub(crate) fn untagged(tagged: &str) -> Checked<Value> {
+    match to_number(tagged) {
+        Ok(number) if tagged.ends_with('i') => Ok(Value::Integer(number as i64)),
+        Ok(number) => Ok(Value::Real(number)),
+        Err(_) => Ok(Value::text(to_text(tagged)?).into_owned()),
+    }
+}

@@ -1,0 +1,14 @@
+//! The functions that a routed query calls in DuckDB. The extension registers them.
+
+pub mod json;
+mod json_syntax;
+pub(crate) mod number;
+pub mod sum;
+
+/// A value, or the reason why SQLite must run the query.
+pub type Checked<T> = Result<T, &'static str>;
+
+/// The function that converts the ASCII letters of a text to lower case.
+pub const LOWER: &str = "_maniac_lower";
+/// The function that converts them to upper case.
+pub const UPPER: &str = "_maniac_upper";

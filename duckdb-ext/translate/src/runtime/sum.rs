@@ -1,0 +1,117 @@
+//! Rounds an exact sum, if SQLite gets the same double in every order of the rows.
+//!
+//! docs/design/132-exact-routing.md derives the bounds.
+
+use super::Checked;
+
+/// The name of [`fixed_point`].
+pub const FIXED_POINT: &str = "_maniac_fixed_point";
+/// The name of [`ExactSum::plain`], whose arguments are the fields in their order.
+pub const PLAIN: &str = "_maniac_plain_sum";
+/// The name of [`ExactSum::compensated`], with the same arguments.
+pub const COMPENSATED: &str = "_maniac_compensated_sum";
+
+const FRACTION_BITS: i32 = 73;
+const UNITS: f64 = (1u128 << FRACTION_BITS) as f64;
+/// A double represents every integer up to this one. Its inverse is the unit roundoff.
+const PRECISION: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
+/// Covers the rounding of the bounds themselves.
+const MARGIN: f64 = 1.01;
+const TOO_LARGE: &str = "a number is too large to compute with as SQLite does";
+
+/// Converts a term to units of 2^-73. The result is odd if it has lost a fraction of a unit.
+///
+/// # Errors
+/// Fails unless the term's magnitude is below 2^53.
+#[inline]
+pub fn fixed_point(term: f64) -> Checked<i128> {
+    let bits = term.abs().to_bits();
+    let (mantissa, exponent) = (bits & ((1 << 52) - 1) | 1 << 52, (bits >> 52) as i32 - 1075);
+    let units = match exponent + FRACTION_BITS {
+        _ if exponent > 0 => return Err(TOO_LARGE),
+        shift @ 0.. => i128::from(mantissa) << shift,
+        shift @ -52..0 => i128::from(mantissa >> -shift | u64::from(mantissa << (64 + shift) != 0)),
+        _ => i128::from(bits != 0),
+    };
+    Ok(if term < 0.0 { -units } else { units })
+}
+
+/// The aggregates of a sum's terms.
+pub struct ExactSum {
+    /// The sum of the terms in fixed point.
+    pub units: i128,
+    /// Their bitwise OR, whose lowest bit divides them all.
+    pub bits: i128,
+    /// An upper bound of the sum of their magnitudes.
+    pub magnitude: f64,
+    /// An upper bound of the number of SQLite's additions.
+    pub steps: f64,
+}
+
+impl ExactSum {
+    /// Returns the result of adding doubles one by one.
+    ///
+    /// # Errors
+    /// Fails if that may depend on their order.
+    pub fn plain(&self) -> Checked<f64> {
+        let is_certain = self.is_exact_up_to(self.magnitude) || self.steps <= 2.0 && self.bits & 1 == 0;
+        self.rounded_if(is_certain, "a sum of reals may depend on the order of the rows, as most do before SQLite 3.43")
+    }
+
+    /// Returns the result of Kahan-Babuska-Neumaier summation.
+    ///
+    /// # Errors
+    /// Fails if that may depend on the order of the terms.
+    pub fn compensated(&self) -> Checked<f64> {
+        let compensation = MARGIN * self.steps * self.magnitude / PRECISION;
+        let rounds_alike = || {
+            let error = ((self.steps + 1.0) / 2.0 * compensation / PRECISION * UNITS + self.steps).ceil() as i128;
+            self.units.saturating_sub(error) as f64 == self.units.saturating_add(error) as f64
+        };
+        let is_certain = self.is_exact_up_to(compensation) || rounds_alike();
+        self.rounded_if(is_certain, "a sum of reals may depend on the order of the rows")
+    }
+
+    /// Returns true if a double represents each multiple of the terms' lowest bit below `bound`.
+    fn is_exact_up_to(&self, bound: f64) -> bool {
+        self.bits & 1 == 0 && bound * UNITS < PRECISION * 2f64.powi(self.bits.trailing_zeros() as i32)
+    }
+
+    fn rounded_if(&self, is_certain: bool, reason: &'static str) -> Checked<f64> {
+        match is_certain {
+            _ if self.magnitude >= PRECISION => Err(TOO_LARGE),
+            true => Ok(self.units as f64 / UNITS),
+            false => Err(reason),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns SQLite's plain and compensated sums.
+    fn in_sqlite(terms: &[f64]) -> [f64; 2] {
+        let (sum, error) = terms.iter().fold((0f64, 0.0), |(sum, error), term| {
+            let next = sum + term;
+            (next, error + if sum.abs() > term.abs() { sum - next + term } else { term - next + sum })
+        });
+        [sum, sum + error]
+    }
+
+    #[test]
+    fn a_certain_sum_is_sqlites_in_every_order() {
+        let (values, mut accepted) = ([0.1, -0.1, 0.5, 1e15, -1e15, 3e-9, -1e-20, 2f64.powi(-72)], [0; 2]);
+        for choice in 0..1 << 15 {
+            let terms = [0, 3, 6, 9, 12].map(|shift| values[choice >> shift & 7]);
+            let units = terms.map(|term| fixed_point(term).unwrap());
+            let (bits, magnitude) = (units.iter().fold(0, |all, one| all | one), terms.map(f64::abs).iter().sum());
+            let sum = ExactSum { units: units.iter().sum(), bits, magnitude, steps: 5.0 };
+            for (kind, found) in [sum.plain(), sum.compensated()].into_iter().enumerate() {
+                assert!(found.is_err() || found == Ok(in_sqlite(&terms)[kind]), "{terms:?}");
+                accepted[kind] += usize::from(found.is_ok());
+            }
+        }
+        assert!(accepted[0] > 20 && accepted[1] > 20_000, "{accepted:?}");
+    }
+}
