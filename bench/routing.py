@@ -78,7 +78,7 @@ def timed(connection, sql, *parameters):
 
 def check_equal(sql, expected, found):
     pairs = [pair for rows in zip(sorted(expected), sorted(found), strict=True) for pair in zip(*rows)]
-    assert all(type(a) is type(b) and (a == b or math.isclose(a, b)) for a, b in pairs), sql
+    assert all(type(a) is type(b) and a == b for a, b in pairs), sql
 
 
 def connect(analytics="external"):
@@ -120,7 +120,10 @@ for _ in range(ROUNDS):
     results = [[timed(connection, hint + sql) for sql in queries] for connection, hint in engines]
     for sql, (_, expected), (_, hinted), _, (_, found) in zip(queries, *results):
         check_equal(sql, expected, hinted), check_equal(sql, expected, found)
-    assert timed(engines[1][0], "SELECT count(*) FROM maniac_route_log WHERE route = 'mirror'")[1] == [(QUERIES,)]
+    # Before SQLite 3.43, most sums of reals cannot be routed.
+    log = timed(engines[1][0], "SELECT route, reason FROM maniac_route_log")[1]
+    refusals = [reason for route, reason in log if route != "mirror"]
+    assert len(log) == QUERIES and all("order of the rows" in reason for reason in refusals), refusals
     rounds.append([[elapsed for elapsed, _ in engine] for engine in results])
 store, hinted, direct, routed = ([statistics.median(times) for times in zip(*engine)] for engine in zip(*rounds))
 best = list(map(min, store, hinted))
@@ -147,7 +150,7 @@ print(f"""## The query router
 {QUERIES} mixed queries on {ORDERS:,} orders, through Python's `sqlite3`, with a native mirror in memory.
 Two fifths are lookups, two fifths read ranges of 10 to {ORDERS // 4:,} rows, and the rest read whole tables.
 Each time is the median of {ROUNDS} rounds, and each round has a new connection that has learned nothing.
-Every routed result is compared with SQLite's.
+Every routed result is compared with SQLite's. {len(refusals)} queries have sums that only SQLite can compute.
 
 | engine | total | median query | the router's speed |
 |---|--:|--:|--:|
