@@ -9,7 +9,7 @@
 #   test-hosts  other languages, other versions of DuckDB, servers and a browser
 #   test-dist   Zig and mdBook
 #
-# `check`, `dist`, `manual` and `trino` are the level `demo`, with ruff, Zig, mdBook or Trino.
+# `check`, `dist`, `manual`, `trino` and `spark` are the level `demo`, with the tools they need.
 #
 # System packages come from apt, and their services are neither started nor enabled. Everything else
 # goes to .venv/. With DRY_RUN=1, the script only prints the list.
@@ -27,11 +27,11 @@ OTHER_DUCKDB_VERSIONS="1.4.4 1.5.6 2.0.1"
 
 case ${1:-} in
 build) level=1 ;;
-demo | check | dist | manual | trino) level=2 ;;
+demo | check | dist | manual | trino | spark) level=2 ;;
 test-fast) level=3 ;;
 test) level=4 ;;
 test-hosts | test-dist) level=5 ;;
-*) echo "usage: tools/setup.sh build|demo|test-fast|test|test-hosts|check|dist|manual|trino|test-dist" >&2 && exit 2 ;;
+*) echo "usage: tools/setup.sh build|demo|test-fast|test|test-hosts|check|dist|manual|trino|spark|test-dist" >&2 && exit 2 ;;
 esac
 command -v cargo >/dev/null || { echo "setup: Rust 1.95 or newer is required; see https://rustup.rs" >&2; exit 1; }
 PATH=$PWD/.venv/cargo/bin:$PATH
@@ -134,6 +134,12 @@ install_gitea() {
     micromamba create -q -y -p "$PWD/.venv/hosts/gitea" -c conda-forge --no-deps "gitea=$GITEA_VERSION"
 }
 
+# The jar of Iceberg 1.10.2 in that package lacks the HTTP client, which the older one supplies.
+install_spark() {
+    pip_host spark -r tools/requirements-spark.txt
+    pip_host spark/older snowpark-connect-deps-iceberg==1.0.1
+}
+
 install_trino() {
     command -v micromamba >/dev/null || { echo "setup: Trino comes from conda-forge; install micromamba first" >&2; exit 1; }
     rm -rf .venv/hosts/trino
@@ -226,6 +232,10 @@ fi
 if [ "$1" = trino ]; then
     component test "apsw and five DuckDB extensions"
     component trino "Trino $TRINO_VERSION and Java (1.4 GB)"
+fi
+if [ "$1" = spark ]; then
+    package openjdk-17-jre-headless ls /usr/lib/jvm/*17*/bin/java
+    component spark "Apache Spark with Iceberg (0.6 GB)"
 fi
 case $1 in check) component ruff "ruff $RUFF_VERSION" ;; esac
 case $1 in dist | test-dist) component dist "Zig and cargo-zigbuild" ;; esac

@@ -71,9 +71,9 @@ BUCKETS = "(buckets|bucket_replicas|bucket_writers|partial_stores)::"
 S3S_FS = f"cargo install --locked --quiet --debug --root '{TARGET}/s3s-fs' s3s-fs@0.14.1 --features binary"
 MINIO = ROOT / ".venv/hosts/minio"
 INSTALL_MINIO = f"test -x '{MINIO}/bin/minio' || micromamba create -q -y -p '{MINIO}' -c conda-forge minio-server=2025.01.20"
-TRINO_RULES = (
+ICEBERG_RULES = (
     """directory=$(mktemp -d) && trap 'rm -rf "$directory"' EXIT && cd "$directory" && """
-    f"'{ROOT}/.venv/bin/python' '{ROOT}/sql-tests/hosts/iceberg_rules.py' '{ROOT}/dist/maniac' trino"
+    f"'{ROOT}/.venv/bin/python' '{ROOT}/sql-tests/hosts/iceberg_rules.py' '{ROOT}/dist/maniac'"
 )
 COPY_ALL = (
     "cargo build --locked --workspace --lib --example header --features maniac-sink/copy-all"
@@ -124,7 +124,8 @@ SUITES = {
     "iceberg": sql("iceberg::random_", max_scale=16, SCALE=2),
     "catalog_faults": sql("catalog_faults::random_", max_scale=1, ALL=1),
     "trino": Suite(".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4),
-    "trino_rules": Suite(TRINO_RULES, ["tools/setup.sh trino"], {}, 1),
+    "trino_rules": Suite(f"{ICEBERG_RULES} trino", ["tools/setup.sh trino"], {}, 1),
+    "spark_rules": Suite(f"{ICEBERG_RULES} spark", ["tools/setup.sh spark"], {}, 1),
     "buckets": sql(BUCKETS, CASES=3),
     "deployments": sql("deployments::(random|abandoned)_", f"MANIAC_MINIO='{MINIO}/bin/minio'", [INSTALL_MINIO], 4, ROUNDS=1),
     "bucket_kills": sql("bucket_kills::", STRIDE=41),

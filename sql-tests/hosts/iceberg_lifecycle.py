@@ -9,6 +9,8 @@ import select
 import subprocess
 import sys
 import time
+import urllib.error
+import urllib.request
 
 from iceberg_readers import (
     DIST,
@@ -110,10 +112,43 @@ def cost():
     db.execute("DELETE FROM t WHERE id = 7; INSERT INTO t(id) VALUES (2000)")
     assert dict(run("CALL maniac_iceberg('shop')"))["quiet"] == locations["quiet"]
     written = sorted(path.name.split("-")[0] for path in files() - before if "shop.iceberg" in path.parts)
-    assert written == ["00003", "deletes", "manifest", "manifest", "snap"], written
+    assert written == ["00003", "deletes", "manifest", "manifest", "snap", "v3.metadata.json"], written
     table = reader.table("shop", "t")
     assert len(entries(table)[0]) == 202 and len(table.scan().to_arrow()) == 1000
     assert run("SELECT iceberg_version FROM maniac_status()") == [(head(db),)]
+
+
+def what_spark_needs():
+    """Asserts without Java what `iceberg_rules.py spark` depends on."""
+    setup = """CREATE TABLE t(id INTEGER PRIMARY KEY, u UUID, tm TIME); CREATE TABLE docs(id INTEGER PRIMARY KEY, j JSON);
+        INSERT INTO t VALUES (1, 'c0000000-0000-4000-8000-000000000000', '10:00:00'); INSERT INTO docs VALUES (1, '{}')"""
+    db, run, reader = start(setup=setup)
+    for name, column in ("t", "u"), ("t", "tm"), ("docs", "j"):
+        table = reader.table("shop", name)
+        [file] = entries(table)[0]
+        stored = run(f"SELECT converted_type FROM parquet_schema('{file.file_path}') WHERE name = '{column}'")
+        assert (str(table.schema().find_type(column)), stored) == ("string", [("UTF8",)]), (column, stored)
+    try:
+        answer = urllib.request.urlopen(f"{reader.catalog.uri}/v1/namespaces/shop%1Ft/tables/snapshots")
+    except urllib.error.HTTPError as error:
+        answer = error
+    assert b"NoSuchTableException" in answer.read()
+    directory = pathlib.Path("lake files/shop.iceberg/t/metadata")
+    numbered = lambda: ((directory / "version-hint.text").read_text(), sorted(file.name[:2] for file in directory.glob("v*.json")))
+    assert numbered() == ("1", ["v1"])
+    run("CALL maniac_detach('shop');" + ATTACH.format(", iceberg := false"))
+    assert numbered() == ("0", ["v1"])
+    run("CALL maniac_detach('shop');" + ATTACH.format(", iceberg := true"))
+    assert numbered() == ("2", ["v1", "v2"])
+    # A table of format 1 starts again, because its files may have other types.
+    before = reader.table("shop", "t").metadata.table_uuid
+    older = '{"metadata_number": null, "table": {"format": null}}'
+    run("CALL maniac_detach('shop')")
+    run(f"UPDATE __ducklake_metadata_lake.maniac_iceberg_tables SET history = json_merge_patch(history, '{older}')")
+    run(f"{ATTACH.format('')}; {PURGE}")
+    assert reader.table("shop", "t").metadata.table_uuid != before
+    assert_rows(tuples(StaticTable.from_metadata(str(directory.parent)).scan().to_arrow()), rows(db, "SELECT * FROM t"), "t")
+    assert_no_garbage(run)
 
 
 def check_views(db, run, reader):

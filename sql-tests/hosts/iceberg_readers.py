@@ -11,7 +11,6 @@ import decimal
 import os
 import pathlib
 import sys
-import uuid
 import warnings
 
 import apsw
@@ -104,6 +103,54 @@ class Sail:
         return tuples(self.session.sql(f"SELECT * FROM ice.`{mirror}`.`{table}` WHERE {where}").toArrow())
 
 
+class Spark:
+    """Reads through the catalog `ice`, which is the REST server."""
+
+    name = "Spark 3.5.7 with Iceberg 1.10.2"
+
+    def __init__(self, url):
+        home = ROOT / ".venv/hosts/spark"
+        sys.path[sys.path.index(str(ROOT / ".venv/hosts/sail"))] = str(home)
+        java = min(pathlib.Path("/usr/lib/jvm").glob("*17*/bin/java")).parent.parent
+        os.environ.update(JAVA_HOME=str(java), SPARK_HOME=str(home / "pyspark"), SPARK_LOCAL_IP="127.0.0.1")
+        from pyspark.sql import SparkSession
+
+        jars = [jar for folder in (home, home / "older") for jar in folder.glob("*/jars/iceberg-spark-runtime-3.5_2.12-*")]
+        settings = {
+            "spark.driver.extraClassPath": ":".join(map(str, jars)),
+            "spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
+            "spark.ui.enabled": "false",
+            "spark.ui.showConsoleProgress": "false",
+            "spark.sql.catalog.ice": "org.apache.iceberg.spark.SparkCatalog",
+            "spark.sql.catalog.ice.type": "rest",
+            "spark.sql.catalog.ice.uri": url,
+            "spark.sql.catalog.ice.cache-enabled": "false",
+            # Spark opens directories through this catalog, which would otherwise need Hive.
+            "spark.sql.catalog.default_iceberg": "org.apache.iceberg.spark.SparkCatalog",
+            "spark.sql.catalog.default_iceberg.type": "hadoop",
+            "spark.sql.catalog.default_iceberg.warehouse": "warehouse",
+        }
+        self.session = SparkSession.builder.master("local[1]").config(map=settings).getOrCreate()
+
+    def load(self, mirror, table, metadata=None):
+        return self.session.table(f"ice.`{mirror}`.`{table}`" + (f".{metadata}" if metadata else ""))
+
+    def read(self, mirror, table, where="true"):
+        found = self.load(mirror, table).where(where.replace("TIMESTAMP ", "TIMESTAMP_NTZ ")).collect()
+        return [[bytes(value) if isinstance(value, bytearray) else value for value in row] for row in found]
+
+
+class SparkOnDirectories(Spark):
+    name = f"{Spark.name}, by directory"
+
+    def __init__(self, spark, pyiceberg):
+        self.session, self.pyiceberg = spark.session, pyiceberg
+
+    def load(self, mirror, table, metadata=None):
+        directory = self.pyiceberg.table(mirror, table).location()
+        return self.session.read.format("iceberg").load(directory + (f"#{metadata}" if metadata else ""))
+
+
 class Trino:
     name = "Trino 434"
 
@@ -116,9 +163,7 @@ class Trino:
 
 def comparable(value):
     """Returns a value in the form in which the tests store it in SQLite."""
-    # Sail returns a UUID as bytes.
-    value = uuid.UUID(bytes=value) if isinstance(value, bytes) and len(value) == 16 else value
-    if isinstance(value, (datetime.date, datetime.time, uuid.UUID)):
+    if isinstance(value, datetime.date):
         return str(value)
     return float(value) if isinstance(value, decimal.Decimal) else value
 

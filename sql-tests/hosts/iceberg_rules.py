@@ -1,7 +1,7 @@
 """Each case is a way in which readers misread the obvious Iceberg metadata for a DuckLake 1.5.5.
 
 A case's docstring names the reader and version that shows the fault. All readers run all cases.
-The argument `readers` selects PyIceberg and Sail, and `trino` a Trino cluster.
+The argument `readers` selects PyIceberg and Sail, `trino` a Trino cluster, and `spark` Spark.
 """
 
 import contextlib
@@ -13,6 +13,8 @@ from iceberg_readers import (
     DUCKLAKE,
     PyIceberg,
     Sail,
+    Spark,
+    SparkOnDirectories,
     Trino,
     assert_rows,
     assert_snapshots,
@@ -40,7 +42,7 @@ class Mirror:
         self.name, self.db = name, open_store(name)
         self.db.execute(setup)
         # Sail 0.7.2 does not find a table whose directory has a space.
-        files = f"{name} files" if sys.argv[2] == "trino" else f"{name}_files"
+        files = f"{name} files" if sys.argv[2] != "readers" else f"{name}_files"
         run(f"ATTACH 'ducklake:{name}.ducklake' AS lake_{name} (DATA_PATH '{files}')")
         self.attach(options)
 
@@ -60,6 +62,10 @@ class Mirror:
 
 def table_of(count):
     return f"CREATE TABLE t(id INTEGER PRIMARY KEY, x REAL); INSERT INTO t SELECT i, i / 7.0 FROM {numbers(count)};"
+
+
+def sparks():
+    return [reader for reader in readers if isinstance(reader, Spark)]
 
 
 def parquet(file):
@@ -155,7 +161,7 @@ def partitions_are_pruned_by_bounds():
         FROM {numbers(900)}""")
     run("CALL maniac_map('parts', 't', partition_by := ['month(day)', 'bucket(2, price)', 'bucket(2, u)'])")
     table = mirror.check("t", "day = DATE '2026-02-03'", "price = 7.00")
-    assert table.spec().is_unpartitioned() and copies(table) == []
+    assert table.spec().is_unpartitioned() and len(copies(table)) == 12
     assert [len(table.scan(row_filter=where).plan_files()) for where in ("true", "day = '2026-02-03'")] == [12, 4]
 
 
@@ -197,11 +203,8 @@ def all_types_and_their_bounds():
         "ok BOOLEAN": ["false", "true"],
     }
     others = {
-        "b BLOB": ["x''", "x'00ff'"],
-        "tm TIME": ["'00:00:00'", "'23:59:59.999999'"],
+        "b BLOB": ["x''", "x'ff00'"],
         "ts DATETIME": ["'1969-12-31 23:59:59.000001'", "'2026-01-31 10:15:00'"],
-        "u UUID": ["'00000000-0000-4000-8000-000000000001'", "'ffffffff-0000-4000-8000-000000000000'"],
-        "j JSON": ["'{}'", "'[1]'"],
     }
     mirror = Mirror("types", f"CREATE TABLE t(id INTEGER PRIMARY KEY, {', '.join(columns | others)})")
     mirror.check()
@@ -213,10 +216,50 @@ def all_types_and_their_bounds():
     filters += ["r < -0.24", "r > 1234567.4"]
     table = mirror.check("t", *filters, "i IS NULL")
     assert copies(table) == []
-    for name, ends in ("ts", others["ts DATETIME"]), ("tm", others["tm TIME"]):
-        assert all(len(table.scan(row_filter=f"{name} = {end.replace(' ', 'T')}").to_arrow()) == 1 for end in ends)
+    assert all(len(table.scan(row_filter=f"ts = {end.replace(' ', 'T')}").to_arrow()) == 1 for end in others["ts DATETIME"])
+    for reader in sparks():
+        for end in 0, 1:
+            for where in f"ts = TIMESTAMP {others['ts DATETIME'][end]}", f"b = {others['b BLOB'][end]}":
+                assert [row[0] for row in reader.read("types", "t", where)] == [end], where
     beyond = ["r > 1234567.5", "s < 'a'", "d4 < -12.9", "d38 > 1.28", "day > '2026-02-28'", "ts > '2026-01-31T10:15:00'"]
     assert [where for where in beyond if table.scan(row_filter=where).plan_files()] == []
+
+
+@case
+def uuids_times_and_json_are_strings():
+    """Spark 3.5.7 refuses a table with a `time`, and a filter on Parquet's JSON. Iceberg 1.10.2 skips
+    a row group that has UUIDs on both sides of 80000000-..."""
+    mirror = Mirror("texts", f"""CREATE TABLE t(id INTEGER PRIMARY KEY, u UUID, tm TIME, j JSON, s TEXT);
+        INSERT INTO t SELECT i, printf('%02x000000-0000-4000-8000-000000000000', i), time(i * 300, 'unixepoch'), json_array(i),
+            char(65400 + i) FROM {numbers(255)} WHERE i NOT IN (134, 135)""")
+    mirror.db.execute("DELETE FROM t WHERE id % 7 = 0; UPDATE t SET tm = '23:59:59.999999', u = NULL WHERE id = 1")
+    mirror.db.execute("ALTER TABLE t ADD opens TIME DEFAULT '08:30:00'")
+    filters = [f"u = '{first}000000-0000-4000-8000-000000000000'" for first in ("20", "c0")] + ["u > '7f'", "u IS NULL"]
+    filters += ["tm = '00:10:00'", "tm > '23:59:59'", "j = '[9]'", f"s = '{chr(65402)}'", f"s = '{chr(65655)}'"]
+    mirror.check("t", *filters)
+    run("CALL maniac_map('texts', 't', computed := {u: 'u::VARCHAR', tm: 'tm::VARCHAR', j: 'j::VARCHAR', opens: 'opens::VARCHAR'})")
+    assert copies(mirror.check()) == []
+
+
+@case
+def metadata_tables_and_directories():
+    """Spark 3.5.7 needs NoSuchTableException before it tries a metadata table. In a directory, it
+    reads the highest number that follows the hint."""
+    mirror = Mirror("meta", table_of(300))
+    mirror.db.execute("DELETE FROM t WHERE id % 3 = 0")
+    table = mirror.check()
+    counts = {"snapshots": 2, "history": 2, "refs": 1, "files": 2, "data_files": 1, "delete_files": 1, "manifests": 2, "entries": 2}
+    counts |= {"partitions": 1, "all_files": 2, "all_manifests": 3, "metadata_log_entries": 1, "position_deletes": 100}
+    for reader in sparks():
+        assert (found := {name: len(reader.load("meta", "t", name).collect()) for name in counts}) == counts, found
+    run("CALL maniac_detach('meta')")
+    mirror.attach("iceberg := false")
+    for reader in sparks():
+        refused(reader.session.read.format("iceberg").load, table.location(), "NOT_FOUND")
+    run("CALL maniac_detach('meta')")
+    mirror.db.execute("DELETE FROM t WHERE id > 9")
+    mirror.attach("iceberg := true")
+    mirror.check()
 
 
 @case
@@ -226,7 +269,12 @@ def other_types_are_converted_or_refused():
     computed = "a: '(id + 4000000000)::UINTEGER', b: '(id * 1000)::UBIGINT', c: '(id % 100)::TINYINT', d: 'id::FLOAT'"
     run(f"CALL maniac_map('casts', 't', computed := {{{computed}}})")
     mirror.db.execute("DELETE FROM t WHERE id % 2")
-    mirror.check("t", "a > 4000000290", expected="SELECT *, id + 4000000000 AS a, id * 1000, id % 100, id FROM t")
+    mirror.check("t", "a > 4000000290", "b = 2000", "c = 4", "d = 6", expected="SELECT *, id + 4000000000 AS a, id * 1000 AS b, id % 100 AS c, id AS d FROM t")
+    computed = "c: '(id % 100)::TINYINT', z: 'to_timestamp(id)', ms: 'epoch_ms(id)::TIMESTAMP_MS', n: '{j: to_json(id)}'"
+    run(f"CALL maniac_map('casts', 't', computed := {{{computed}}}); CALL maniac_iceberg('casts')")
+    for reader in sparks():
+        for where in "c = 2 AND id < 9", "z = timestamp_seconds(2)", "ms = TIMESTAMP '1970-01-01 00:00:00.002'", "n.j = '2'":
+            assert [row[0] for row in reader.read("casts", "t", where)] == [2], where
     run("CALL maniac_map('casts', 't', columns := ['id'], computed := {l: '[id::UINTEGER]', s: '{a: id}', m: 'MAP {''k'': id}'})")
     run("CALL maniac_iceberg('casts')")
     assert pyiceberg.read("casts", "t", "id = 2") == [(2, [2], {"a": 2}, [("k", 2)])]
@@ -249,6 +297,8 @@ with contextlib.ExitStack() as stack:
         from trino_cluster import TrinoCluster
 
         readers = [Trino(stack.enter_context(TrinoCluster(pathlib.Path("trino"), url, workers=1)))]
+    elif sys.argv[2] == "spark":
+        readers = [spark := Spark(url), SparkOnDirectories(spark, pyiceberg)]
     else:
         readers = [pyiceberg, Sail(url)]
     for function in CASES:

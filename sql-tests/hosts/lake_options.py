@@ -1,6 +1,9 @@
 """Each option of DuckLake's ATTACH gives a correct mirror, or is refused."""
 
 import os
+import pathlib
+import re
+import subprocess
 import sys
 import tempfile
 
@@ -103,6 +106,16 @@ def exact_versions():
     refused(run, "SELECT maniac_at('shop', 4)", "maniac_query_at")
     for function, version, n in ("at", 2, 2), ("at", 3, 2), ("at_or_before", 4, 2), ("at", 5, 5):
         assert run(f"FROM lake.shop.t AT (VERSION => maniac_{function}('shop', {version})) SELECT n") == [(n,)]
+
+
+def the_shared_lake_from_another_directory():
+    recipes = (pathlib.Path(__file__).parents[2] / "docs/recipes.md").read_text()
+    writer, reader = re.findall(r"ATTACH 'ducklake:sqlite:catalog[^;]*", recipes)
+    shell = [f"{TOOLS}/duckdb", "-csv", "-noheader", "-c"]
+    load = f"LOAD '{TOOLS}/ducklake.duckdb_extension'; LOAD '{TOOLS}/sqlite_scanner.duckdb_extension'"
+    subprocess.run([*shell, f"{load}; {writer}; CREATE TABLE lake.t AS FROM range(1000)"], env=os.environ | {"PWD": HOME}, check=True)
+    query = f"{load}; {reader.replace('catalog', f'{HOME}/catalog')}; SELECT sum(range) FROM lake.t"
+    assert subprocess.check_output([*shell, query], cwd="/", text=True).split() == ["499500"]
 
 
 HOME = os.getcwd()

@@ -161,7 +161,26 @@ def bucket_mirror_health():
     assert request(f"{url}/healthz").status == 200, "an unchanged bucket is no error"
 
 
+def check_the_panel_of_problems():
+    [query] = [panel["targets"][0]["expr"] for panel in json.loads((CONFIG / "grafana.json").read_text())["panels"] if panel["title"] == "Problems"]
+    up, other = 'up{job="maniac", instance="a"}', 'up{job="maniac", instance="b"}'
+    cases = [
+        ({up: 1, "maniac_mirror_up": 1, 'up{job="unrelated"}': 0}, 0),
+        ({up: 0}, 1),
+        ({}, 1),
+        ({up: 1, other: 0, "maniac_mirror_up": 0, "maniac_publisher_up": 0, "maniac_verify_up": 0}, 4),
+    ]
+    test = lambda values, count: {
+        "interval": "1m",
+        "input_series": [{"series": series, "values": str(value)} for series, value in values.items()],
+        "promql_expr_test": [{"expr": query, "eval_time": "0m", "exp_samples": [{"labels": "{}", "value": count}]}],
+    }
+    pathlib.Path("panel.yml").write_text(json.dumps({"tests": [test(*case) for case in cases]}))
+    subprocess.run(["promtool", "test", "rules", "panel.yml"], check=True)
+
+
 def real_prometheus():
+    check_the_panel_of_problems()
     subprocess.run(["promtool", "test", "rules", ROOT / "sql-tests/fixtures/alerts.yml"], check=True)
     subprocess.run(["promtool", "check", "rules", CONFIG / "alerts.yml"], check=True)
     shop().close()

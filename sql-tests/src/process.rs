@@ -59,6 +59,7 @@ impl Process {
             .args(arguments)
             .current_dir(directory)
             .env("HOME", directory)
+            .env("PWD", directory)
             .env("TZ", "UTC")
             // A line on standard error counts as the failure of a statement.
             .env("MANIAC_LOG", "off")

@@ -27,6 +27,11 @@ fn pyiceberg_and_sail_read_what_sqlite_has() {
 }
 
 #[test]
+fn tables_have_what_spark_needs() {
+    run_cases(LIFECYCLE, &["what_spark_needs"]);
+}
+
+#[test]
 fn only_changes_are_written_and_errors_are_reported() {
     run_cases(LIFECYCLE, &["cost", "errors"]);
 }

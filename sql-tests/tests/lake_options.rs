@@ -4,7 +4,7 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn the_catalog_is_found_anywhere() {
-    run_cases("lake_options.py", &["locations"]);
+    run_cases("lake_options.py", &["locations", "the_shared_lake_from_another_directory"]);
 }
 
 #[test]

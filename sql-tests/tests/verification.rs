@@ -16,3 +16,8 @@ fn each_kind_of_difference_is_found() {
 fn a_service_verifies_on_a_schedule() {
     run_cases("verification.py", &["on_a_schedule"]);
 }
+
+#[test]
+fn an_attach_repairs_large_tables_and_views_in_the_background() {
+    run_cases("client_writes.py", &["large_tables_and_views"]);
+}

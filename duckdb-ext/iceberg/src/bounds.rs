@@ -17,11 +17,11 @@ pub enum Bound {
 
 impl Bound {
     /// Parses a statistic. Returns `None` if the type has no published bounds or the text is not
-    /// reliable. UUIDs have none, because Iceberg's Java library compares them as signed numbers.
+    /// reliable.
     pub fn parse(kind: &Type, text: &str) -> Option<Bound> {
         match kind {
             Type::Boolean => text.parse::<bool>().ok().map(|value| Bound::Integer(value.into())),
-            Type::Int | Type::Long | Type::Date | Type::Time | Type::Timestamp | Type::Timestamptz => {
+            Type::Int | Type::Long | Type::Date | Type::Timestamp | Type::Timestamptz => {
                 text.parse().ok().map(Bound::Integer)
             }
             Type::Decimal(..) => text.replace('.', "").parse().ok().map(Bound::Integer),

@@ -57,7 +57,7 @@ impl Commit {
     /// Adds the snapshot `key`, unless the current one has the same contents.
     pub fn add_snapshot(&mut self, storage: &Storage, key: SnapshotKey, contents: Contents) -> Result<()> {
         let Contents { version, lake_table, fields, mut entries } = contents;
-        let current = self.state.history.table.clone().filter(|table| table.location == storage.location());
+        let current = self.state.history.table.clone().filter(|table| table.continues_at(&storage.location()));
         let table = current.and_then(|table| table.evolved(lake_table, &fields)).unwrap_or_else(|| {
             self.drop_table();
             entries.iter_mut().for_each(|entry| entry.added = key);
@@ -141,8 +141,11 @@ impl Commit {
         if let Some(json) = history.metadata_json() {
             let file =
                 storage.write_metadata(&format!("{:05}", history.last_sequence), "metadata.json", json.as_bytes())?;
-            history.metadata = Some(file.clone());
-            self.snapshot_files.push(file);
+            // Java's readers count up from the hint, so no file of an earlier table may follow.
+            let previous = history.metadata_number.max(storage.last_metadata_number()?);
+            let number = previous.map_or(history.last_sequence, |previous| previous + 1);
+            (history.metadata, history.metadata_number) = (Some(file.clone()), Some(number));
+            self.snapshot_files.extend([file, storage.numbered_metadata(number)]);
         }
         Ok(Some(self))
     }

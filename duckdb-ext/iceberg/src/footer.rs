@@ -51,7 +51,6 @@ pub fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, Footer>
     let bound = |column: &'static str| -> Sql {
         sql!(
             "CASE duckdb_type WHEN 'DATE' THEN (TRY_CAST({column} AS DATE) - DATE '1970-01-01')::VARCHAR \
-             WHEN 'TIME' THEN epoch_us(TRY_CAST({column} AS TIME))::VARCHAR \
              WHEN 'TIMESTAMP' THEN epoch_us(TRY_CAST({column} AS TIMESTAMP))::VARCHAR \
              WHEN 'TIMESTAMP WITH TIME ZONE' THEN epoch_us(TRY_CAST({column} AS TIMESTAMPTZ))::VARCHAR \
              ELSE {column} END"

@@ -18,6 +18,7 @@ use crate::lake::{Lake, LakeTable};
 use crate::listing::{Listing, PublishedTable};
 use crate::records::{Head, Records, is_published};
 use crate::storage::{Location, Storage, list_own_files};
+use crate::table::History;
 
 /// What a publication shows.
 pub struct Publication {
@@ -81,6 +82,9 @@ impl Publisher {
     /// published nevertheless. After any other error, calling again is safe.
     pub fn publish(&mut self, connection: &Connection, publication: &Publication) -> Result<()> {
         let mut state = self.state.take().map_or_else(|| self.read(connection), Ok)?;
+        // An interrupted publication must leave no gap in the numbers of the metadata files. The
+        // second call reports a lasting failure.
+        drop(state.write_hints(connection));
         let failures = state.publish(connection, publication)?;
         let state = self.state.insert(state);
         state.list(connection, &self.listing);
@@ -211,8 +215,8 @@ impl Published {
 
     fn write_hints(&mut self, connection: &Connection) -> Result<()> {
         while let Some(name) = self.stale_hints.first() {
-            let metadata = self.tables.get(name).and_then(|table| table.history.metadata.as_ref());
-            write_hint(&Storage::new(&connection.session, &self.lake, name), metadata)?;
+            let history = self.tables.get(name).map(|table| &table.history);
+            write_hint(&Storage::new(&connection.session, &self.lake, name), history)?;
             self.stale_hints.pop_first();
         }
         Ok(())
@@ -224,11 +228,19 @@ fn current(tables: &BTreeMap<String, TableState>) -> impl Iterator<Item = &Strin
     tables.iter().filter(|(_, table)| table.history.metadata.is_some()).map(|(name, _)| name)
 }
 
-/// Points a table's version hint at its metadata. That of a dropped table names no file until it is
-/// deleted, so that a reader fails instead of returning stale rows.
-fn write_hint(storage: &Storage, metadata: Option<&Location>) -> Result<()> {
-    let file = metadata.and_then(|metadata| metadata.pin().0.rsplit('/').next()).unwrap_or("dropped");
-    storage.write(&storage.version_hint(), file.trim_end_matches(".metadata.json").as_bytes())
+/// Shows a table's committed metadata to the readers of its directory.
+fn write_hint(storage: &Storage, history: Option<&History>) -> Result<()> {
+    match history.and_then(|history| Some((history.metadata_json()?, history.metadata_number))) {
+        Some((json, Some(number))) => {
+            storage.write(&storage.numbered_metadata(number), json.as_bytes())?;
+            storage.write(&storage.version_hint(), number.to_string().as_bytes())
+        }
+        // A table of format 1 keeps its hint until it is published again.
+        Some((_, None)) => Ok(()),
+        // The hint of a dropped table names no file, so that a reader fails. After a hint that is
+        // no number, Java's readers would search the directory and return stale rows.
+        None => storage.write(&storage.version_hint(), b"0"),
+    }
 }
 
 /// The inputs that all tables of one publication share.
@@ -243,8 +255,7 @@ impl Run<'_> {
     /// Writes the files for the next state of one name. Returns `None` if it is unchanged.
     fn table(&self, storage: &Storage, before: &TableState, relation: Option<&Relation>) -> Result<Option<Commit>> {
         let (mut commit, snapshot) = (Commit::new(before, self.time_ms), before.history.next_key());
-        // If the lake has moved, its files have other paths, and no entry can be reused.
-        let table = before.history.table.as_ref().filter(|table| table.location == storage.location());
+        let table = before.history.table.as_ref().filter(|table| table.continues_at(&storage.location()));
         let previous = before.entries().filter(|_| table.is_some()).map(|entry| (&*entry.source, entry)).collect();
         let builder = Builder { storage, previous, snapshot };
         let files = relation.and_then(|relation| self.lake_tables.get(&relation.name));

@@ -17,11 +17,10 @@ use crate::lake::Lake;
 use crate::manifest::Manifest;
 use crate::row::query;
 use crate::storage::Location;
+use crate::table::FORMAT;
 
 const SCHEMAS: &str = "maniac_iceberg_schemas";
 const TABLES: &str = "maniac_iceberg_tables";
-/// The version of the tables and of the JSON documents in them.
-const FORMAT: i64 = 1;
 
 /// The row of a published schema.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -112,7 +111,7 @@ impl Records<'_> {
     pub fn advance(&self, before: Head, after: Head) -> Result<()> {
         let Lake { catalog, schema_id, schema, .. } = self.lake;
         let updated = self.run(sql!(
-            "UPDATE {catalog}.{SCHEMAS} SET version = {}, published_ms = {} \
+            "UPDATE {catalog}.{SCHEMAS} SET format = {FORMAT}, version = {}, published_ms = {} \
              WHERE schema_id = {schema_id} AND published_ms = {}",
             after.version.map_or(Sql::new("NULL"), |version| sql!("{version}")),
             after.time_ms,

@@ -36,13 +36,17 @@ pub fn respond(request: &Request, mirrors: &[(String, Status)]) -> Response {
             let tables = status.tables.keys().map(|table| json!({"namespace": [name], "name": table}));
             Response::json(200, &json!({"identifiers": tables.collect::<Vec<_>>()}))
         }),
-        ["v1", "namespaces", namespace, "tables", table] => in_namespace(mirrors, namespace, |name, status| {
-            let Some((_, table)) = find(status.tables.iter(), table) else {
-                return not_found("NoSuchTableException", format!("mirror {name} has not published a table {table}"));
+        ["v1", "namespaces", namespace, "tables", table] => {
+            // Spark first asks for `shop.orders.files` in the namespace `shop.orders`. It tries the
+            // metadata table only after this kind of error.
+            let mirror = find(mirrors.iter().map(|(name, status)| (name, status)), namespace);
+            let Some((_, table)) = mirror.and_then(|(_, status)| find(status.tables.iter(), table)) else {
+                let message = format!("no attached mirror {namespace} has published a table {table}");
+                return not_found("NoSuchTableException", message);
             };
             let (location, metadata) = (Value::from(&*table.metadata_location), &table.metadata);
             Response::json(200, &format!(r#"{{"metadata-location":{location},"metadata":{metadata},"config":{{}}}}"#))
-        }),
+        }
         _ => not_found("NotFoundException", "this is a read-only Iceberg REST catalog; see /v1/config".to_string()),
     }
 }

@@ -23,10 +23,12 @@ pub enum Type {
     /// The precision and the scale.
     Decimal(u8, u8),
     Date,
+    /// Only tables of format 1 have this type.
     Time,
     Timestamp,
     Timestamptz,
     String,
+    /// Only tables of format 1 have this type.
     Uuid,
     Binary,
     List(Box<Field>),
@@ -57,11 +59,11 @@ impl Type {
             "float32" | "float" => Type::Float,
             "float64" | "double" => Type::Double,
             "date" => Type::Date,
-            "time" => Type::Time,
             "timestamp" | "timestamp_us" | "timestamp_ms" | "timestamp_s" => Type::Timestamp,
             "timestamptz" | "timestamp with time zone" => Type::Timestamptz,
             "varchar" | "json" => Type::String,
-            "uuid" => Type::Uuid,
+            // Spark 3.5 refuses a table with a `time`, and its filters on a `uuid` lose rows.
+            "time" | "uuid" => Type::String,
             "blob" => Type::Binary,
             _ if lower.starts_with("enum(") => Type::String,
             _ => decimal().ok_or_else(|| {
@@ -75,9 +77,9 @@ impl Type {
     }
 
     /// Returns true if Iceberg readers read a Parquet column of this DuckDB type as `self`. Trino
-    /// reads unsigned integers as signed ones.
+    /// reads unsigned integers as signed ones, and Spark cannot filter a column of JSON.
     pub fn reads(&self, stored: &str) -> bool {
-        matches!((self, stored), (Type::String, "JSON") | (Type::Int, "TINYINT" | "SMALLINT")) || self.sql() == stored
+        matches!((self, stored), (Type::Int, "TINYINT" | "SMALLINT")) || self.sql() == stored
     }
 
     pub fn children(&self) -> &[Field] {

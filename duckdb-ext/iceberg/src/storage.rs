@@ -16,7 +16,7 @@ use std::path::Path;
 use maniac_base::Kind;
 use maniac_host::Session;
 use maniac_model::error::{Error, Result};
-use maniac_model::sql::{Sql, literal, sql};
+use maniac_model::sql::{Sql, literal, literals, sql};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -26,6 +26,7 @@ use crate::schema::{Field, field_ids};
 
 /// The longest part of a name that appears in a directory's name.
 const MAX_NAME_BYTES: usize = 100;
+const NUMBERED_METADATA: &str = "metadata/v*.metadata.json";
 
 /// A file that published metadata refers to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -87,6 +88,18 @@ impl<'s> Storage<'s> {
         Location::Own(format!("{}/metadata/version-hint.text", self.directory))
     }
 
+    /// Returns the metadata file that a version hint of `number` names.
+    pub fn numbered_metadata(&self, number: i64) -> Location {
+        Location::Own(format!("{}/metadata/v{number}.metadata.json", self.directory))
+    }
+
+    /// Returns the highest number of such a file in the table's directory.
+    pub fn last_metadata_number(&self) -> Result<Option<i64>> {
+        let pattern = literal(&format!("{}{}/{NUMBERED_METADATA}", self.lake.data_path, self.directory));
+        let number = |path: String| path.strip_suffix(".metadata.json")?.rsplit_once("/v")?.1.parse().ok();
+        Ok(self.session.query(&sql!("FROM glob({pattern})"))?.into_iter().flatten().flatten().filter_map(number).max())
+    }
+
     /// Returns an unused name that begins with `prefix`, which includes a subdirectory.
     fn new_file(&self, prefix: &str, suffix: &str) -> Location {
         let path = format!("{}/{prefix}-{}{}.{suffix}", self.directory, self.lake.tag, Uuid::new_v4().simple());
@@ -100,13 +113,14 @@ impl<'s> Storage<'s> {
         self.write(&file, bytes).map(|()| file)
     }
 
-    /// Creates or replaces a file.
+    /// Creates or replaces a file. No reader sees a part of it.
     pub fn write(&self, file: &Location, bytes: &[u8]) -> Result<()> {
         let hex = bytes.iter().fold(String::new(), |mut hex, byte| {
             write!(hex, "{byte:02x}").expect("writing to a string cannot fail");
             hex
         });
-        let statement = sql!("COPY (SELECT unhex({})) TO {} (FORMAT blob)", literal(&hex), self.prepare(file)?);
+        let statement =
+            sql!("COPY (SELECT unhex({})) TO {} (FORMAT blob, USE_TMP_FILE true)", literal(&hex), self.prepare(file)?);
         self.session.run(&statement).map(drop)
     }
 
@@ -142,9 +156,10 @@ impl<'s> Storage<'s> {
 /// are relative to the lake's data path.
 pub fn list_own_files(session: &Session, lake: &Lake) -> Result<Vec<String>> {
     let directory = schema_directory(lake);
-    let pattern = literal(&format!("{}{directory}/*/*/*-{}*", lake.data_path, lake.tag));
+    let tables = format!("{}{directory}/*", lake.data_path);
+    let patterns = literals([format!("{tables}/*/*-{}*", lake.tag), format!("{tables}/{NUMBERED_METADATA}")]);
     let relative = |path: String| Some(format!("{directory}/{}", path.rsplit_once(&format!("/{directory}/"))?.1));
-    Ok(session.query(&sql!("FROM glob({pattern})"))?.into_iter().flatten().flatten().filter_map(relative).collect())
+    Ok(session.query(&sql!("FROM glob([{patterns}])"))?.into_iter().flatten().flatten().filter_map(relative).collect())
 }
 
 /// The dot keeps this name apart from the directories that DuckLake creates.

@@ -11,6 +11,8 @@ use crate::manifest::SnapshotKey;
 use crate::schema::{Field, Schema, last_id};
 use crate::storage::Location;
 
+/// The version of the publisher's tables and of the JSON documents in them.
+pub const FORMAT: i64 = 2;
 /// The most snapshots of a table that are kept. Every reader parses the list.
 const MAX_SNAPSHOTS: usize = 100;
 
@@ -24,13 +26,18 @@ pub struct History {
     pub last_sequence: i64,
     /// The current metadata file of `table`.
     pub metadata: Option<Location>,
+    /// The N of `vN.metadata.json`, the copy of `metadata` for readers of the directory. Format 1
+    /// has no such copy.
+    pub metadata_number: Option<i64>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Table {
     uuid: Uuid,
     /// The URI of the table's directory.
-    pub location: String,
+    location: String,
+    /// The format whose rules have chosen the types and the files. Format 1 does not record it.
+    format: Option<i64>,
     /// The id of the lake's table, or `None` if the rows are a copy.
     pub lake_table: Option<i64>,
     /// The sequence number of the table's first snapshot.
@@ -58,7 +65,14 @@ pub struct Snapshot {
 impl Table {
     pub fn new(location: String, lake_table: Option<i64>, fields: Vec<Field>, first_sequence: i64) -> Table {
         let (uuid, last_column, schema) = (Uuid::new_v4(), last_id(&fields), Schema { id: 0, fields });
-        Table { uuid, location, lake_table, first_sequence, last_column, schema, old_schemas: Vec::new() }
+        let format = Some(FORMAT);
+        Table { uuid, location, format, lake_table, first_sequence, last_column, schema, old_schemas: Vec::new() }
+    }
+
+    /// Returns true if the next snapshot, in the directory `location`, may reuse the table's files.
+    /// After the lake has moved, they have other paths.
+    pub fn continues_at(&self, location: &str) -> bool {
+        self.location == location && self.format == Some(FORMAT)
     }
 
     /// Returns the table with these columns, or `None` if that would give a field id a new meaning.

@@ -13,6 +13,7 @@
 #![warn(missing_docs)]
 
 mod apply;
+mod audit;
 mod bootstrap;
 mod branches;
 #[cfg(test)]

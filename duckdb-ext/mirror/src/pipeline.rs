@@ -5,6 +5,7 @@ use maniac_sink::{Continuity, MaintenanceRequest, MaintenanceStep, StepReport, s
 
 use crate::apply::applier::Applier;
 use crate::apply::context::Context;
+use crate::audit::Audit;
 use crate::iceberg::IcebergExport;
 use crate::migration::driver::Migration;
 use crate::tiers::backup;
@@ -17,6 +18,7 @@ pub struct Pipeline {
     pub applier: Applier,
     /// Changes mappings and view queries online.
     pub migration: Migration,
+    pub(crate) audit: Audit,
     pub(crate) lake_tier: Option<LakeTier>,
     pub(crate) iceberg: Option<IcebergExport>,
     /// The error of the check of the lake that preceded the current command.
@@ -24,8 +26,13 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub(crate) fn new(applier: Applier, lake_tier: Option<LakeTier>, iceberg: Option<IcebergExport>) -> Pipeline {
-        Pipeline { applier, migration: Migration::default(), lake_tier, iceberg, lake_error: None }
+    pub(crate) fn new(
+        applier: Applier,
+        audit: Audit,
+        lake_tier: Option<LakeTier>,
+        iceberg: Option<IcebergExport>,
+    ) -> Pipeline {
+        Pipeline { applier, migration: Migration::default(), audit, lake_tier, iceberg, lake_error: None }
     }
 
     /// Runs maintenance on all of the mirror's tables, including views, histories and shadows.
@@ -102,6 +109,7 @@ impl Pipeline {
     /// # Errors
     /// Fails if the state row cannot be updated. It then still names this process as the owner.
     pub fn detach(&mut self) -> Result<()> {
+        self.audit.suspend();
         let release = |cx: &mut Context| {
             state::release(cx.sink.connection(), cx.state.version)?;
             cx.set_commit_message("detached")

@@ -1,16 +1,11 @@
 //! Compares a mirror's rows with its source, and reloads what differs.
 
-use std::sync::Arc;
-
 use maniac_base::Version;
 use maniac_model::error::Result;
-use maniac_model::schema::MirrorTable;
-use maniac_model::sql::{Joined, Sql, sql};
-use maniac_sink::{Connection, Drift};
-use maniac_views::{Class, MaterializedView};
+use maniac_views::MaterializedView;
 
 use crate::apply::applier::Applier;
-use crate::load::copy::CopyJob;
+use crate::audit::compare::{Comparison, Subject};
 use crate::mirror::Mirror;
 use crate::report::report_tables;
 use crate::tiers::lake_tier::InventoryTrigger;
@@ -41,7 +36,7 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
     })?;
     for source in sources {
         let (verified, tables) = mirror.with_pipeline(move |pipeline| {
-            let verified = verify_table(&mut pipeline.applier, source)?;
+            let verified = verify_subject(&mut pipeline.applier, &Subject::Table(source), "reloaded")?;
             let is_reloaded = verified.as_ref().is_some_and(|table| table.result != "equal");
             if is_reloaded {
                 pipeline.publish_inventory(InventoryTrigger::Maintenance)?;
@@ -62,51 +57,20 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
     Ok(results)
 }
 
-/// Returns `None` if the table has been dropped in the meantime.
-fn verify_table(applier: &mut Applier, source: String) -> Result<Option<Verified>> {
-    applier.reconcile()?;
-    let (tables, version) = (&applier.state().tables, applier.version());
-    let Some(table) = tables.position(&source).map(|index| tables[index].clone()) else { return Ok(None) };
-    let Connection { session, target, .. } = applier.connection();
-    let job =
-        Arc::new(CopyJob::of_rows(applier.source().scan(version, &source)?, &table, applier.options().on_mismatch));
-    let handle = session.register(job.clone());
-    let expected = session.query(&digest(&table, &table.rows_of(&sql!("_maniac_copy({})", handle.number))));
-    let expected = job.take_failure().and(expected)?;
-    let is_equal =
-        applier.sink().is_intact(&table) && session.query(&digest(&table, &target.table(&table.name)))? == expected;
-    if !is_equal {
-        applier.repair(&Drift { tables: [source].into(), ..Drift::default() })?;
-    }
-    let rows = expected.first().and_then(|row| row.first()?.as_ref()?.parse().ok());
-    Ok(Some(Verified { name: table.name.clone(), version, rows, result: if is_equal { "equal" } else { "reloaded" } }))
-}
-
-/// Returns a query for the number of rows, and a checksum that does not depend on their order.
-fn digest(table: &MirrorTable, rows: &Sql) -> Sql {
-    let columns = table.output_columns();
-    let names = (0..columns.len()).map(|index| sql!("c{index}")).joined(", ");
-    let values = columns.iter().enumerate().map(|(index, (_, data_type))| sql!("c{index}::{data_type}")).joined(", ");
-    sql!("SELECT count(*)::VARCHAR, sum(hash(hash({values})))::VARCHAR FROM (FROM {rows}) AS compared({names})")
-}
-
-/// Returns `None` for a view that its refreshes recompute anyway, or that reads a stale one.
 fn verify_view(applier: &mut Applier, name: String) -> Result<Option<Verified>> {
     applier.reconcile()?;
-    let version = applier.version();
-    let Some(view) = applier.materialized_views().into_iter().find(|view| view.name == name) else { return Ok(None) };
-    if !view.is_live {
-        return Ok(Some(Verified { name, version, rows: None, result: "stopped" }));
-    } else if matches!(view.class, Some(Class::Whole | Class::Query)) || view.version.is_some() {
-        return Ok(None);
+    if applier.materialized_views().iter().any(|view| view.name == name && !view.is_live) {
+        return Ok(Some(Verified { name, version: applier.version(), rows: None, result: "stopped" }));
     }
-    let Connection { session, target, .. } = applier.connection();
-    let counts = target.describe(session, &name).ok().map(|_| view.compare(session, target)).transpose()?;
-    let is_equal = matches!(counts, Some([_, 0, 0]));
+    verify_subject(applier, &Subject::View(name), "recomputed")
+}
+
+/// `repaired` is the result for a subject that has differed.
+fn verify_subject(applier: &mut Applier, subject: &Subject, repaired: &'static str) -> Result<Option<Verified>> {
+    applier.reconcile()?;
+    let Some(Comparison { name, rows, is_equal }) = subject.compare(applier)? else { return Ok(None) };
     if !is_equal {
-        applier.context().state.views.request_rebuild(&name);
-        applier.recompute_stale_views(false)?;
+        subject.repair(applier)?;
     }
-    let rows = counts.map(|[stored, missing, extra]| stored + missing - extra);
-    Ok(Some(Verified { name, version, rows, result: if is_equal { "equal" } else { "recomputed" } }))
+    Ok(Some(Verified { name, version: applier.version(), rows, result: if is_equal { "equal" } else { repaired } }))
 }

@@ -59,7 +59,7 @@ pub use catalog_location::CatalogLocation;
 pub use connection::Connection;
 pub use continuity::{Continuity, Discontinuity};
 pub use ducklake::{
-    CatalogFiles, Pins, applied_time, applied_version, history, own_snapshot_filter, snapshot_at_version,
+    AUTHOR, CatalogFiles, Pins, applied_time, applied_version, history, own_snapshot_filter, snapshot_at_version,
 };
 pub use forking::Fork;
 pub use key_filter::{KEY_FILTER, KeyFilter};

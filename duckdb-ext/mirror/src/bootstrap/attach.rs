@@ -24,6 +24,7 @@ use crate::apply::recovery::FailedMappings;
 use crate::apply::remap;
 use crate::apply::source_views::SourceViews;
 use crate::apply::state::MirrorState;
+use crate::audit::Audit;
 use crate::bootstrap::overlay::Overlay;
 use crate::bootstrap::predecessor::Predecessor;
 use crate::bootstrap::salvage::Inspection;
@@ -93,6 +94,8 @@ pub fn attach(
         Applier::new(sink, StoredOptions { selection: options.selection.clone(), on_mismatch, maintenance });
     let bootstrap = Bootstrap { lake_lock: mirror.lake_lock.as_deref(), is_lake_tier: lake_tier.is_some(), progress };
     let wants_iceberg = options.iceberg;
+    // A new policy would make the values that the former one has replaced look like a client's.
+    let needs_audit = !options.resync && state.as_ref().is_some_and(|state| state.on_mismatch == on_mismatch);
     let loaded = match found.has_mirror() {
         true => bootstrap.reopen(&mut applier, &found, options)?,
         false => bootstrap.create(&mut applier, schema_exists, predecessor.as_ref(), options)?,
@@ -101,9 +104,12 @@ pub fn attach(
     cx.sink.reload(&cx.state.tables)?;
     let _lake = bootstrap.lake_lock.map(Mutex::lock);
     reload::refresh_all_views(&mut applier)?;
+    let (audit, repaired) = if needs_audit { Audit::begin(&mut applier, &loaded)? } else { Default::default() };
+    mirror.update(|report| report.repaired += repaired);
+    let loaded = if repaired > 0 { resume::row_counts(&applier)? } else { loaded };
     let hot = lake_tier.as_ref().map(LakeTier::hot_target);
     let iceberg = IcebergExport::open(applier.connection(), wants_iceberg, hot, mirror.listing.clone())?;
-    Ok((Pipeline::new(applier, lake_tier, iceberg), loaded))
+    Ok((Pipeline::new(applier, audit, lake_tier, iceberg), loaded))
 }
 
 /// Resumes a running mirror from what its lake has now. Of its `former` state, only the definitions

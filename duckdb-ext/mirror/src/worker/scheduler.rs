@@ -45,7 +45,7 @@ pub struct Health {
 pub struct PendingWork {
     /// The time until the next flush. Only a lake tier has one.
     pub flush_in: Option<Duration>,
-    /// The time until a view is refreshed or a stopped table is restarted.
+    /// The time until a view is refreshed, a stopped table is restarted, or the audit continues.
     pub refresh_in: Option<Duration>,
     pub has_migration_step: bool,
 }

@@ -185,6 +185,7 @@ impl Worker {
     fn pause(&mut self) -> ActionResult {
         let mirror = &self.mirror;
         self.is_paused = true;
+        self.pipeline.audit.suspend();
         if !mirror.sleep_while_paused() {
             return Err(Abort::Parked(Wakeup::default()));
         }
@@ -209,7 +210,7 @@ impl Worker {
         let before = self.pipeline.applier.version();
         let work = PendingWork {
             flush_in: mirror.lake_tier_link().map(|link| link.until_flush()),
-            refresh_in: self.pipeline.applier.next_refresh(),
+            refresh_in: self.pipeline.applier.next_refresh().into_iter().chain(self.pipeline.audit.next_due()).min(),
             has_migration_step: Migration::is_due(&self.pipeline.applier),
         };
         let outcome = match self.scheduler.next(mirror.health(), work, Instant::now()) {
@@ -261,6 +262,7 @@ impl Worker {
     }
 
     fn handle_error(&mut self, error: &Error) -> ActionResult {
+        self.pipeline.audit.suspend();
         if matches!(error, Error::Database { .. }) {
             self.pipeline.applier.connection().with_continuity(Continuity::mark_in_doubt);
         }
@@ -377,7 +379,10 @@ impl Worker {
             self.mirror.update(report_tables(&self.pipeline.applier));
             report_views(&self.mirror, &self.pipeline.applier);
         }
-        let repaired = self.with_duckdb(|pipeline| pipeline.applier.repair_drift())?;
+        let mut repaired = self.with_duckdb(|pipeline| pipeline.applier.repair_drift())?;
+        if self.pipeline.audit.next_due() == Some(Duration::ZERO) {
+            repaired += u64::from(self.with_duckdb(|Pipeline { audit, applier, .. }| audit.step(applier))?);
+        }
         if repaired > 0 {
             let tables = report_tables(&self.pipeline.applier);
             self.mirror.update(|report| {

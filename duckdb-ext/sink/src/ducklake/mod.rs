@@ -35,4 +35,4 @@ pub use pins::Pins;
 #[cfg(test)]
 pub use sink::COSTS;
 pub use sink::DuckLakeSink;
-pub use watermark::{applied_time, applied_version, history, own_snapshot_filter, snapshot_at_version};
+pub use watermark::{AUTHOR, applied_time, applied_version, history, own_snapshot_filter, snapshot_at_version};

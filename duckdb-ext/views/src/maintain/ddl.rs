@@ -55,6 +55,12 @@ impl MaterializedView {
     /// # Errors
     /// Fails if the view or its tables cannot be read.
     pub fn compare(&self, session: &Session, target: &Target) -> Result<[i64; 3]> {
+        let row = session.query(&self.comparison(target))?.concat();
+        Ok([0, 1, 2].map(|index| row[index].as_ref().and_then(|count| count.parse().ok()).unwrap_or(-1)))
+    }
+
+    /// Returns the query for the three numbers of [`Self::compare`], as texts in one row.
+    pub fn comparison(&self, target: &Target) -> Sql {
         // The factor moves the rounding boundaries of FLOAT away from round decimal numbers.
         let approximate =
             |name: &String| sql!("TRY_CAST(round({}, 9) * pi() AS FLOAT) AS {}", ident(name), ident(name));
@@ -71,8 +77,7 @@ impl MaterializedView {
         ];
 
         let counts = counts.map(|count| sql!("{count}::VARCHAR")).iter().joined(", ");
-        let row = session.query(&sql!("SELECT {counts}"))?.concat();
-        Ok([0, 1, 2].map(|index| row[index].as_ref().and_then(|count| count.parse().ok()).unwrap_or(-1)))
+        sql!("SELECT {counts}")
     }
 }
 

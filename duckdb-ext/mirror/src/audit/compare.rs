@@ -1,0 +1,92 @@
+//! Compares one table with the source, or one view with its query, on the mirror's connection.
+
+use std::sync::Arc;
+
+use maniac_model::error::Result;
+use maniac_model::schema::MirrorTable;
+use maniac_model::sql::{Joined, Sql, sql};
+use maniac_sink::{Connection, Drift};
+use maniac_views::{Class, MaterializedView};
+
+use crate::apply::applier::Applier;
+use crate::load::copy::CopyJob;
+
+#[derive(Debug)]
+pub enum Subject {
+    /// A table, by its name in the source.
+    Table(String),
+    /// A materialized view.
+    View(String),
+}
+
+pub struct Comparison {
+    /// The subject's name in the mirror.
+    pub name: String,
+    /// The number of rows that it should have.
+    pub rows: Option<i64>,
+    pub is_equal: bool,
+}
+
+impl Subject {
+    /// Returns `None` if the subject has been dropped, or is a view that cannot be compared.
+    pub fn compare(&self, applier: &Applier) -> Result<Option<Comparison>> {
+        match self {
+            Subject::Table(source) => find_table(applier, source).map(|table| compare_table(applier, table)),
+            Subject::View(name) => comparable_view(applier, name).map(|view| compare_view(applier, view)),
+        }
+        .transpose()
+    }
+
+    /// Reloads the table, or recomputes the view.
+    pub fn repair(&self, applier: &mut Applier) -> Result<()> {
+        match self {
+            Subject::Table(source) => {
+                applier.repair(&Drift { tables: [source.clone()].into(), ..Drift::default() }).map(drop)
+            }
+            Subject::View(name) => {
+                applier.context().state.views.request_rebuild(name);
+                applier.recompute_stale_views(false)
+            }
+        }
+    }
+}
+
+pub fn find_table<'a>(applier: &'a Applier, source: &str) -> Option<&'a MirrorTable> {
+    let table: &MirrorTable = &applier.state().tables[applier.state().tables.position(source)?];
+    Some(table)
+}
+
+/// Returns `None` for a view that has stopped, that its refreshes recompute anyway, or that reads a
+/// stale one.
+pub fn comparable_view(applier: &Applier, name: &str) -> Option<MaterializedView> {
+    let view = applier.materialized_views().into_iter().find(|view| view.name == name)?;
+    (view.is_live && !matches!(view.class, Some(Class::Whole | Class::Query)) && view.version.is_none()).then_some(view)
+}
+
+fn compare_table(applier: &Applier, table: &MirrorTable) -> Result<Comparison> {
+    let Connection { session, target, .. } = applier.connection();
+    let scan = applier.source().scan(applier.version(), &table.source)?;
+    let job = Arc::new(CopyJob::of_rows(scan, table, applier.options().on_mismatch));
+    let handle = session.register(job.clone());
+    let expected = session.query(&digest(table, &table.rows_of(&sql!("_maniac_copy({})", handle.number))));
+    let expected = job.take_failure().and(expected)?;
+    let is_equal =
+        applier.sink().is_intact(table) && session.query(&digest(table, &target.table(&table.name)))? == expected;
+    let rows = expected.first().and_then(|row| row.first()?.as_ref()?.parse().ok());
+    Ok(Comparison { name: table.name.clone(), rows, is_equal })
+}
+
+/// Returns a query for the number of rows, and a checksum that does not depend on their order.
+pub fn digest(table: &MirrorTable, rows: &Sql) -> Sql {
+    let columns = table.output_columns();
+    let names = (0..columns.len()).map(|index| sql!("c{index}")).joined(", ");
+    let values = columns.iter().enumerate().map(|(index, (_, data_type))| sql!("c{index}::{data_type}")).joined(", ");
+    sql!("SELECT count(*)::VARCHAR, sum(hash(hash({values})))::VARCHAR FROM (FROM {rows}) AS compared({names})")
+}
+
+fn compare_view(applier: &Applier, view: MaterializedView) -> Result<Comparison> {
+    let Connection { session, target, .. } = applier.connection();
+    let counts = target.describe(session, &view.name).ok().map(|_| view.compare(session, target)).transpose()?;
+    let rows = counts.map(|[stored, missing, extra]| stored + missing - extra);
+    Ok(Comparison { name: view.name, rows, is_equal: matches!(counts, Some([_, 0, 0])) })
+}

@@ -1,0 +1,139 @@
+//! Finds and repairs, after an attach, the rows that clients have changed (design note 131).
+//!
+//! ```text
+//!   lake     the tables that a client's snapshot has written ──┐
+//!   native   small tables ─────────────────────────────────────┼─> compare ── repair
+//!            large tables, views ── Probe, in the background ──┘
+//! ```
+
+pub mod compare;
+mod lake_writes;
+mod probe;
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use maniac_model::error::Result;
+use maniac_sink::Connection;
+
+use self::compare::Subject;
+use self::probe::{Probe, Slot};
+use crate::apply::applier::Applier;
+use crate::load::stats::LoadedTable;
+
+/// The number of values in native tables that the attach itself compares.
+const ATTACH_VALUES: u64 = 200_000;
+/// The fixed cost of comparing a table, in values.
+const TABLE_VALUES: u64 = 10_000;
+/// The bounds of the interval at which the worker looks for a probe's end or a free slot.
+const MIN_POLL: Duration = Duration::from_millis(10);
+const MAX_POLL: Duration = Duration::from_secs(30);
+
+/// The comparisons that an attach has left to the background.
+#[derive(Default)]
+pub struct Audit {
+    /// The last one is next, or is being probed.
+    pending: Vec<Subject>,
+    probe: Option<Probe>,
+    /// The start of the present wait, and the time of the next poll.
+    wait: Option<(Instant, Instant)>,
+}
+
+impl Audit {
+    /// Audits a resumed mirror whose tables have these `sizes`, as far as that is cheap. Also
+    /// returns the number of repairs.
+    pub fn begin(applier: &mut Applier, sizes: &[LoadedTable]) -> Result<(Audit, u64)> {
+        let connection @ Connection { session, target, branch, .. } = applier.connection();
+        let is_in_bucket = branch.directory.is_none() && !branch.location.starts_with("maniac://");
+        let written = target.lake.then(|| lake_writes::by_clients(connection)).transpose()?;
+        let is_suspect = |name: &String| match &written {
+            Some(written) => written.contains(name),
+            // A client cannot write to a view, such as an overlay or the union of two tiers.
+            None => target.columns(session, name).is_some() && !applier.sink().is_composite(name),
+        };
+        let sizes: HashMap<&str, u64> = sizes.iter().map(|size| (&*size.table, size.copied.rows)).collect();
+        let mut costs = Vec::new();
+        for table in applier.state().tables.iter().filter(|table| is_suspect(&table.name)) {
+            let rows = match table.projection {
+                Some(_) => applier.source().estimate_rows(applier.version(), &table.source).ok(),
+                None => sizes.get(&*table.name).copied(),
+            };
+            let values = rows.unwrap_or(ATTACH_VALUES) * table.columns.len() as u64;
+            costs.push((TABLE_VALUES + values, Subject::Table(table.source.clone())));
+        }
+        costs.sort_by_key(|(cost, _)| *cost);
+        // The query of a view in a hot tier would read the whole lake.
+        let views = applier.materialized_views().into_iter().filter(|_| target.lake || !target.has_lake);
+        costs.extend(views.filter(|view| is_suspect(&view.name)).map(|view| (u64::MAX, Subject::View(view.name))));
+        let (mut audit, mut repaired, mut total) = (Audit::default(), 0, 0_u64);
+        for (cost, subject) in costs {
+            total = total.saturating_add(cost);
+            match written.is_some() || total <= ATTACH_VALUES {
+                true => repaired += u64::from(check(applier, &subject)?),
+                // Every attach would download the whole database.
+                false if is_in_bucket && matches!(subject, Subject::Table(_)) => {}
+                false => audit.pending.push(subject),
+            }
+        }
+        audit.pending.reverse();
+        Ok((audit, repaired))
+    }
+
+    /// Returns the time until [`Audit::step`] is due, or `None` if the audit has ended.
+    pub fn next_due(&self) -> Option<Duration> {
+        let left = self.wait.map_or(Duration::ZERO, |(_, next)| next.saturating_duration_since(Instant::now()));
+        self.pending.last().map(|_| left)
+    }
+
+    /// Starts or ends one probe, between two batches. Returns true after a repair.
+    pub fn step(&mut self, applier: &mut Applier) -> Result<bool> {
+        let Some(subject) = self.pending.last() else { return Ok(false) };
+        let mut is_suspect = self.probe.take_if(|probe| probe.is_finished()).map(Probe::has_failed);
+        if is_suspect.is_none()
+            && let Some(slot) = Slot::take(&applier.connection().session)
+        {
+            self.wait = None;
+            match Probe::start(slot, applier, subject) {
+                Ok(Some(probe)) => self.probe = Some(probe),
+                not_started => is_suspect = Some(not_started.is_err()),
+            }
+        }
+        let Some(is_suspect) = is_suspect else {
+            let since = self.wait.map_or_else(Instant::now, |(since, _)| since);
+            self.wait = Some((since, Instant::now() + (since.elapsed() / 4).clamp(MIN_POLL, MAX_POLL)));
+            return Ok(false);
+        };
+        let is_repaired = is_suspect && check(applier, subject)?;
+        self.pending.pop();
+        self.wait = None;
+        if self.pending.is_empty() {
+            tracing::info!("the mirror has been compared with its source");
+        }
+        Ok(is_repaired)
+    }
+
+    /// Cancels the running probe, so that other mirrors can have its slot. It starts again later.
+    pub fn suspend(&mut self) {
+        (self.probe, self.wait) = (None, None);
+    }
+}
+
+/// Repairs the subject and returns true if it differs. A comparison that fails does not stop the
+/// mirror, whose batches may not need the unreadable rows.
+fn check(applier: &mut Applier, subject: &Subject) -> Result<bool> {
+    match subject.compare(applier) {
+        Ok(Some(comparison)) if !comparison.is_equal => {
+            tracing::error!(
+                table = comparison.name,
+                "repairing rows that differ from the source; a client may have written them"
+            );
+            subject.repair(applier).map(|()| true)
+        }
+        Ok(_) => Ok(false),
+        Err(error) if error.is_interrupt() => Err(error),
+        Err(error) => {
+            tracing::error!(?subject, reason = error.without_values(), "cannot compare the mirror with its source");
+            Ok(false)
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Compares a native table or a view on another connection, while batches continue.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use maniac_host::sessions::Lease;
+use maniac_host::{BackgroundStatement, Handle};
+use maniac_model::error::Result;
+use maniac_model::schema::STATE_TABLE;
+use maniac_model::source::{Reader, TableScan};
+use maniac_model::sql::{Sql, sql};
+
+use super::compare::{Subject, comparable_view, digest, find_table};
+use crate::apply::applier::Applier;
+use crate::load::copy::CopyJob;
+
+const DIGEST: &str = "temp.main._maniac_digest";
+
+static IS_PROBING: AtomicBool = AtomicBool::new(false);
+
+/// The right to run a probe. A process has one, however many mirrors it attaches.
+pub struct Slot(());
+
+impl Slot {
+    /// Returns the slot and another connection, if both are free.
+    pub fn take(session: &Lease) -> Option<(Slot, Lease)> {
+        if IS_PROBING.swap(true, Ordering::AcqRel) {
+            return None;
+        }
+        Some(Slot(())).zip(session.another())
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        IS_PROBING.store(false, Ordering::Release);
+    }
+}
+
+/// A running comparison. Dropping it cancels it.
+pub struct Probe {
+    statement: BackgroundStatement,
+    _rows: Option<Handle>,
+    _slot: Slot,
+}
+
+impl Probe {
+    /// Starts to compare at the applier's version. Returns `None` if there is nothing to compare.
+    pub fn start((slot, session): (Slot, Lease), applier: &Applier, subject: &Subject) -> Result<Option<Probe>> {
+        let target = &applier.connection().target;
+        let fail_if_any = |rows: Sql| sql!("SELECT CASE WHEN count(*) > 0 THEN error('rows differ') END FROM {rows}");
+        let (statements, rows) = match subject {
+            Subject::Table(source) => {
+                let Some(table) = find_table(applier, source) else { return Ok(None) };
+                let scan = Arc::new(SerialScan(applier.source().scan(applier.version(), source)?));
+                let rows = session.register(Arc::new(CopyJob::of_rows(scan, table, applier.options().on_mismatch)));
+                let expected = digest(table, &table.rows_of(&sql!("_maniac_copy({})", rows.number)));
+                let statements = vec![
+                    sql!("CREATE OR REPLACE TEMP TABLE {DIGEST} AS {}", digest(table, &target.table(&table.name))),
+                    // The slower scan of the source must not hold back the database's checkpoints.
+                    sql!("COMMIT"),
+                    sql!("BEGIN"),
+                    fail_if_any(sql!("({expected} EXCEPT FROM {DIGEST})")),
+                ];
+                (statements, Some(rows))
+            }
+            Subject::View(name) => {
+                let Some(view) = comparable_view(applier, name) else { return Ok(None) };
+                let counts = sql!("({}) AS counts(stored, missing, extra)", view.comparison(target));
+                (vec![fail_if_any(sql!("{counts} WHERE missing <> '0' OR extra <> '0'"))], None)
+            }
+        };
+        session.run("BEGIN")?;
+        // The first read of a database fixes the snapshot.
+        let first_read = session.value(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)));
+        first_read.inspect_err(|_| drop(session.run("ROLLBACK")))?;
+        let statement = BackgroundStatement::start(session, statements, sql!("DROP TABLE IF EXISTS {DIGEST}"))?;
+        Ok(Some(Probe { statement, _rows: rows, _slot: slot }))
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.statement.is_finished()
+    }
+
+    /// Returns true if the rows differ or could not be compared.
+    pub fn has_failed(self) -> bool {
+        let error = self.statement.take_error();
+        error.inspect(|error| tracing::warn!(kind = ?error.kind(), "a background comparison has failed")).is_some()
+    }
+}
+
+/// A scan with one reader, which leaves the other cores to queries and batches.
+struct SerialScan(Arc<dyn TableScan>);
+
+impl TableScan for SerialScan {
+    fn parts(&self) -> usize {
+        1
+    }
+
+    fn sample(&self) -> Arc<dyn TableScan> {
+        self.0.sample()
+    }
+
+    fn reader(self: Arc<Self>, columns: &[usize]) -> Box<dyn Reader> {
+        self.0.clone().reader(columns)
+    }
+}

@@ -1,0 +1,40 @@
+"""An attach repairs the rows that a client has changed, also where that takes long."""
+
+import os
+import pathlib
+
+from following import duckdb, maniac, run_case
+from polling import eventually
+
+NUMBERS = "(WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT 120000) SELECT i FROM s)"
+
+
+def large_tables_and_views():
+    os.environ.update(MANIAC_LOG="info", MANIAC_LOG_FILE="log")
+    table = "CREATE TABLE {0}(id INTEGER PRIMARY KEY, n INT); INSERT INTO {0} SELECT i, 1 FROM " + NUMBERS + ";"
+    maniac("sql", "shop.maniac", "--create", table.format("a") + table.format("b"))
+    run = duckdb("CALL maniac_attach('shop.maniac'); CALL maniac_view('shop', 'few', 'FROM b WHERE id < 4')", "olap.db")
+    log = pathlib.Path("log")
+
+    def attach_again():
+        """Returns the numbers of repairs and of failed probes, with batches beside the probes."""
+        run("CALL maniac_detach('shop')")
+        log.write_text("")
+        run("CALL maniac_attach('shop.maniac')")
+
+        def has_ended():
+            maniac("sql", "shop.maniac", "INSERT INTO a(n) VALUES (0); INSERT INTO b(n) VALUES (0)")
+            run("CALL maniac_wait('shop')")
+            return "has been compared" in log.read_text()
+
+        eventually(has_ended)
+        has_ended()
+        return int(*run("SELECT repaired_tables FROM maniac_status()")), log.read_text().count("comparison has failed")
+
+    assert attach_again() == (0, 0)
+    run("UPDATE shop.a SET n = 0 WHERE id = 77777; DELETE FROM shop.few WHERE id = 1")
+    assert attach_again() == (2, 2)
+    assert run("SELECT sum(n), (SELECT count(*) FROM shop.few) FROM shop.a") == ["120000,3"]
+
+
+run_case(globals())
