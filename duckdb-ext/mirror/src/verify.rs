@@ -36,7 +36,7 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
     })?;
     for source in sources {
         let (verified, tables) = mirror.with_pipeline(move |pipeline| {
-            let verified = verify_subject(&mut pipeline.applier, &Subject::Table(source), "reloaded")?;
+            let verified = verify_subject(&mut pipeline.applier, &Subject::Table(source))?;
             let is_reloaded = verified.as_ref().is_some_and(|table| table.result != "equal");
             if is_reloaded {
                 pipeline.publish_inventory(InventoryTrigger::Maintenance)?;
@@ -54,6 +54,11 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
     for MaterializedView { name, .. } in mirror.report().maintained_views {
         results.extend(mirror.with_applier(move |applier| verify_view(applier, name))?);
     }
+    // `maniac verify` may attach first, and must report what that has repaired.
+    let repairs = mirror.with_pipeline(|pipeline| Ok(std::mem::take(&mut pipeline.audit.repairs)))?;
+    for verified in results.iter_mut().filter(|verified| verified.result == "equal") {
+        verified.result = repairs.get(&verified.name).copied().unwrap_or(verified.result);
+    }
     Ok(results)
 }
 
@@ -62,15 +67,12 @@ fn verify_view(applier: &mut Applier, name: String) -> Result<Option<Verified>> 
     if applier.materialized_views().iter().any(|view| view.name == name && !view.is_live) {
         return Ok(Some(Verified { name, version: applier.version(), rows: None, result: "stopped" }));
     }
-    verify_subject(applier, &Subject::View(name), "recomputed")
+    verify_subject(applier, &Subject::View(name))
 }
 
-/// `repaired` is the result for a subject that has differed.
-fn verify_subject(applier: &mut Applier, subject: &Subject, repaired: &'static str) -> Result<Option<Verified>> {
+fn verify_subject(applier: &mut Applier, subject: &Subject) -> Result<Option<Verified>> {
     applier.reconcile()?;
     let Some(Comparison { name, rows, is_equal }) = subject.compare(applier)? else { return Ok(None) };
-    if !is_equal {
-        subject.repair(applier)?;
-    }
-    Ok(Some(Verified { name, version: applier.version(), rows, result: if is_equal { "equal" } else { repaired } }))
+    let result = if is_equal { "equal" } else { subject.repair(applier)? };
+    Ok(Some(Verified { name, version: applier.version(), rows, result }))
 }

@@ -29,6 +29,9 @@ const TABLE_VALUES: u64 = 10_000;
 const MIN_POLL: Duration = Duration::from_millis(10);
 const MAX_POLL: Duration = Duration::from_secs(30);
 
+/// The kinds of repair, by the name of the table or view in the mirror.
+type Repairs = HashMap<String, &'static str>;
+
 /// The comparisons that an attach has left to the background.
 #[derive(Default)]
 pub struct Audit {
@@ -37,12 +40,13 @@ pub struct Audit {
     probe: Option<Probe>,
     /// The start of the present wait, and the time of the next poll.
     wait: Option<(Instant, Instant)>,
+    /// The repairs that no verification has reported yet.
+    pub repairs: Repairs,
 }
 
 impl Audit {
-    /// Audits a resumed mirror whose tables have these `sizes`, as far as that is cheap. Also
-    /// returns the number of repairs.
-    pub fn begin(applier: &mut Applier, sizes: &[LoadedTable]) -> Result<(Audit, u64)> {
+    /// Audits a resumed mirror whose tables have these `sizes`, as far as that is cheap.
+    pub fn begin(applier: &mut Applier, sizes: &[LoadedTable]) -> Result<Audit> {
         let connection @ Connection { session, target, branch, .. } = applier.connection();
         let is_in_bucket = branch.directory.is_none() && !branch.location.starts_with("maniac://");
         let written = target.lake.then(|| lake_writes::by_clients(connection)).transpose()?;
@@ -65,18 +69,18 @@ impl Audit {
         // The query of a view in a hot tier would read the whole lake.
         let views = applier.materialized_views().into_iter().filter(|_| target.lake || !target.has_lake);
         costs.extend(views.filter(|view| is_suspect(&view.name)).map(|view| (u64::MAX, Subject::View(view.name))));
-        let (mut audit, mut repaired, mut total) = (Audit::default(), 0, 0_u64);
+        let (mut audit, mut total) = (Audit::default(), 0_u64);
         for (cost, subject) in costs {
             total = total.saturating_add(cost);
             match written.is_some() || total <= ATTACH_VALUES {
-                true => repaired += u64::from(check(applier, &subject)?),
+                true => _ = check(applier, &subject, &mut audit.repairs)?,
                 // Every attach would download the whole database.
                 false if is_in_bucket && matches!(subject, Subject::Table(_)) => {}
                 false => audit.pending.push(subject),
             }
         }
         audit.pending.reverse();
-        Ok((audit, repaired))
+        Ok(audit)
     }
 
     /// Returns the time until [`Audit::step`] is due, or `None` if the audit has ended.
@@ -103,7 +107,7 @@ impl Audit {
             self.wait = Some((since, Instant::now() + (since.elapsed() / 4).clamp(MIN_POLL, MAX_POLL)));
             return Ok(false);
         };
-        let is_repaired = is_suspect && check(applier, subject)?;
+        let is_repaired = is_suspect && check(applier, subject, &mut self.repairs)?;
         self.pending.pop();
         self.wait = None;
         if self.pending.is_empty() {
@@ -120,14 +124,15 @@ impl Audit {
 
 /// Repairs the subject and returns true if it differs. A comparison that fails does not stop the
 /// mirror, whose batches may not need the unreadable rows.
-fn check(applier: &mut Applier, subject: &Subject) -> Result<bool> {
+fn check(applier: &mut Applier, subject: &Subject, repairs: &mut Repairs) -> Result<bool> {
     match subject.compare(applier) {
         Ok(Some(comparison)) if !comparison.is_equal => {
             tracing::error!(
                 table = comparison.name,
                 "repairing rows that differ from the source; a client may have written them"
             );
-            subject.repair(applier).map(|()| true)
+            repairs.insert(comparison.name, subject.repair(applier)?);
+            Ok(true)
         }
         Ok(_) => Ok(false),
         Err(error) if error.is_interrupt() => Err(error),

@@ -104,9 +104,9 @@ pub fn attach(
     cx.sink.reload(&cx.state.tables)?;
     let _lake = bootstrap.lake_lock.map(Mutex::lock);
     reload::refresh_all_views(&mut applier)?;
-    let (audit, repaired) = if needs_audit { Audit::begin(&mut applier, &loaded)? } else { Default::default() };
-    mirror.update(|report| report.repaired += repaired);
-    let loaded = if repaired > 0 { resume::row_counts(&applier)? } else { loaded };
+    let audit = if needs_audit { Audit::begin(&mut applier, &loaded)? } else { Audit::default() };
+    mirror.update(|report| report.repaired += audit.repairs.len() as u64);
+    let loaded = if audit.repairs.is_empty() { loaded } else { resume::row_counts(&applier)? };
     let hot = lake_tier.as_ref().map(LakeTier::hot_target);
     let iceberg = IcebergExport::open(applier.connection(), wants_iceberg, hot, mirror.listing.clone())?;
     Ok((Pipeline::new(applier, audit, lake_tier, iceberg), loaded))
