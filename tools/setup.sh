@@ -9,7 +9,8 @@
 #   test-hosts  other languages, other versions of DuckDB, servers and a browser
 #   test-dist   Zig and mdBook
 #
-# `check`, `dist`, `manual`, `trino` and `spark` are the level `demo`, with the tools they need.
+# `check`, `dist`, `manual`, `trino`, `spark` and `consumers` are the level `demo`, with the tools
+# that they need.
 #
 # System packages come from apt, and their services are neither started nor enabled. Everything else
 # goes to .venv/. With DRY_RUN=1, the script only prints the list.
@@ -27,11 +28,11 @@ OTHER_DUCKDB_VERSIONS="1.4.4 1.5.6 2.0.1"
 
 case ${1:-} in
 build) level=1 ;;
-demo | check | dist | manual | trino | spark) level=2 ;;
+demo | check | dist | manual | trino | spark | consumers) level=2 ;;
 test-fast) level=3 ;;
 test) level=4 ;;
 test-hosts | test-dist) level=5 ;;
-*) echo "usage: tools/setup.sh build|demo|test-fast|test|test-hosts|check|dist|manual|trino|spark|test-dist" >&2 && exit 2 ;;
+*) echo "usage: tools/setup.sh build|demo|test-fast|test|test-hosts|check|dist|manual|trino|spark|consumers|test-dist" >&2 && exit 2 ;;
 esac
 command -v cargo >/dev/null || { echo "setup: Rust 1.95 or newer is required; see https://rustup.rs" >&2; exit 1; }
 PATH=$PWD/.venv/cargo/bin:$PATH
@@ -117,6 +118,7 @@ install_quack() {
 install_ruff() { pip "ruff==$RUFF_VERSION"; }
 install_duckdb() { pip_host "$DUCKDB_VERSION" "duckdb==$DUCKDB_VERSION"; }
 install_other_duckdbs() { for version in $OTHER_DUCKDB_VERSIONS; do pip_host "$version" "duckdb==$version"; done; }
+install_consumers() { pip_host consumers --no-compile -r tools/requirements-consumers.txt; }
 install_events() { pip_host events -r tools/requirements-events.txt; }
 install_iceberg() { pip_host iceberg -r tools/requirements-iceberg.txt; }
 install_sail() { pip_host sail -r tools/requirements-sail.txt; }
@@ -236,6 +238,11 @@ fi
 if [ "$1" = spark ]; then
     package openjdk-17-jre-headless ls /usr/lib/jvm/*17*/bin/java
     component spark "Apache Spark with Iceberg (0.6 GB)"
+fi
+if [ "$1" = consumers ]; then
+    package default-jdk-headless command -v javac
+    component events "clients for Kafka and NATS"
+    component consumers "Flink, Kafka Connect, Debezium and Pathway"
 fi
 case $1 in check) component ruff "ruff $RUFF_VERSION" ;; esac
 case $1 in dist | test-dist) component dist "Zig and cargo-zigbuild" ;; esac

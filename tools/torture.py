@@ -116,6 +116,7 @@ SUITES = {
     "notes": sql("clones::devices_of_a_notes", max_scale=4, DAYS=365),
     "http": sql("monitoring::clients_"),
     "events": sql("events::(random_|kafka_resumes)", max_scale=4, STEPS=200),
+    "event_consumers": with_ignored(sql("events::real_", "", ["tools/setup.sh consumers"], max_scale=4, STEPS=200)),
     **{f"kafka_{version}": kafka(version) for version in (1, 2)},
     "routing": sql("routing::random_", max_scale=8, CASES=400),
     "ageing": sql("ageing::", max_scale=4, DAYS=48),

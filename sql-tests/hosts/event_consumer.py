@@ -31,9 +31,11 @@ def of_lines(text):
     return [Event(**json.loads(line)) for line in text.split("\n")[:-1]]
 
 
-def of_sql(db, *arguments):
+def of_sql(db, *arguments, **options):
+    options = {"format": "stored"} | options
     sql = f"SELECT topic, key, value, position FROM maniac_events({', '.join('?' * len(arguments))})"
-    return [event(*row) for row in db.execute(sql, arguments)]
+    sql += " WHERE " + " AND ".join(f"{name} = ?" for name in options)
+    return [event(*row) for row in db.execute(sql, [*arguments, *options.values()])]
 
 
 def typed(value, column):

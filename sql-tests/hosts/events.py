@@ -14,6 +14,8 @@ from following import MANIAC, Service, connect, create, duckdb, fails, maniac, m
 from polling import eventually
 
 SHOP = "shop.maniac"
+# Only this format can be compared with SQLite exactly. typed_events.py tests the others.
+PUBLISH = "publish", "--format", "stored"
 ROWS = "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {}) SELECT i, 'row ' || i FROM s"
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 STEPS = int(os.environ.get("MANIAC_STEPS", 90))
@@ -77,10 +79,10 @@ def envelope():
         "op": "u", "ts_ms": time_ms, "transaction": {"id": "4", "total_order": 1, "data_collection_order": 1},
     }, events[1].value
     assert [event.value["source"]["snapshot"] for event in of_sql(db, None, 3)[1:-1]] == ["true", "last"]
-    assert of_sql(db, 3) == events == of_lines(maniac("publish", SHOP, "-", "--once", "--after", position))
+    assert of_sql(db, 3) == events == of_lines(maniac(*PUBLISH, SHOP, "-", "--once", "--after", position))
     assert_rebuilt(of_sql(db, 0), db)
     db.execute("SELECT maniac_branch_create('fix/1')").fetchall()
-    assert of_lines(maniac("publish", SHOP, "-", "--once", "-b", "fix/1"))[0].topic == "shop-fix_1.transaction"
+    assert of_lines(maniac(*PUBLISH, SHOP, "-", "--once", "-b", "fix/1"))[0].topic == "shop-fix_1.transaction"
     query = "SELECT version, op, hex(topic || key || coalesce(value, '') || position) FROM maniac_events"
     in_sqlite = [",".join(map(str, row)) for row in db.execute(f"{query}(?)", [events[0].position])]
     assert duckdb("")(f"{query}('{SHOP}', from_version := '{events[0].position}')") == in_sqlite
@@ -90,17 +92,19 @@ def options():
     db = filled()
     db.execute("CREATE TABLE secrets(password)")
     db.execute("INSERT INTO secrets VALUES ('hunter2')")
-    maniac("publish", SHOP, "t.jsonl", "--once", "--table", "T", "--name", "x")
+    maniac(*PUBLISH, SHOP, "t.jsonl", "--once", "--table", "T", "--name", "x")
     db.executescript("INSERT INTO secrets VALUES ('hunter3'); ALTER TABLE secrets RENAME TO other; UPDATE t SET v = 1")
-    assert maniac_json("publish", SHOP, "t.jsonl", "--once", "--table", "t", "--name", "x") == {"events": 7, "version": 7}
+    assert maniac_json(*PUBLISH, SHOP, "t.jsonl", "--once", "--table", "t", "--name", "x") == {"events": 7, "version": 7}
     text = pathlib.Path("t.jsonl").read_text()
     assert "hunter" not in text and Consumer("x").consume(of_lines(text)).contents() == {"t": tables_of(db)["t"]}
-    assert "selection of tables" in maniac("publish", SHOP, "t.jsonl", "--once", "--name", "x", code=4)
     assert [event.topic for event in of_sql(db, None, None, None, "x", '["t"]', "no_data")] == ["x.transaction", "x", "x.transaction"]
-    assert 'no ordinary table "none"' in maniac("publish", SHOP, "-", "--table", "none", code=1)
-    assert "cannot start a topic" in maniac("publish", SHOP, "-", "--name", "a.b", code=1)
-    assert "cannot publish to redis://" in maniac("publish", SHOP, "redis://localhost", code=2)
-    assert "secret" not in maniac("publish", SHOP, "nats://user:secret@127.0.0.1:1", code=1)
+    assert 'no ordinary table "none"' in maniac(*PUBLISH, SHOP, "-", "--table", "none", code=1)
+    assert "cannot start a topic" in maniac(*PUBLISH, SHOP, "-", "--name", "a.b", code=1)
+    assert "cannot publish to redis://" in maniac(*PUBLISH, SHOP, "redis://localhost", code=2)
+    with subprocess.Popen([MANIAC, *PUBLISH, SHOP, "nats://user:secret@127.0.0.1:1"], stderr=subprocess.PIPE, text=True) as early:
+        line = early.stderr.readline()
+        early.kill()
+    assert "retrying" in line and "secret" not in line, line
     fails(lambda: of_sql(db, "e1:1:2"), "is not a position")
     fails(lambda: of_sql(db, of_sql(db)[3].position + "1"), "differs from the store's")
     fails(lambda: of_sql(db, 5, 2), "backwards")
@@ -108,7 +112,7 @@ def options():
     fails(lambda: of_sql(db, None, None, None, None, None, "never"), "when_needed")
     for content in "notes", "notes\n", text + "notes":
         pathlib.Path("notes").write_text(content)
-        assert "other content" in maniac("publish", SHOP, "notes", "--once", code=1)
+        assert "other content" in maniac(*PUBLISH, SHOP, "notes", "--once", code=1)
         assert pathlib.Path("notes").read_text() == content
     assert value(db, "SELECT maniac_wait_commit(7, '1 ms')") == value(db, "SELECT maniac_wait_commit(6)") == 7
 
@@ -128,20 +132,20 @@ def large_tables():
 
 def torn_file():
     db = filled()
-    maniac("publish", SHOP, File.url, "--once")
+    maniac(*PUBLISH, SHOP, File.url, "--once")
     db.execute("DELETE FROM t WHERE id = 1")
-    maniac("publish", SHOP, File.url, "--once")
+    maniac(*PUBLISH, SHOP, File.url, "--once")
     path = pathlib.Path(File.url)
     whole = path.read_bytes()
     assert path.stat().st_mode & 0o077 == 0
     for length in range(whole.index(b"\n") + 1, len(whole), 211):
         path.write_bytes(whole[:length])
-        maniac("publish", SHOP, File.url, "--once")
+        maniac(*PUBLISH, SHOP, File.url, "--once")
         assert path.read_bytes() == whole
-    assert "another name" in maniac("publish", SHOP, File.url, "--once", "--name", "sho", code=4)
-    assert "secret" not in maniac("publish", SHOP, "user:secret@localhost:4222", "--once", code=2)
-    with Service("publish", SHOP, File.url):
-        assert "another publisher" in maniac("publish", SHOP, File.url, code=5)
+    assert "another name" in maniac(*PUBLISH, SHOP, File.url, "--once", "--name", "sho", code=4)
+    assert "secret" not in maniac(*PUBLISH, SHOP, "user:secret@localhost:4222", "--once", code=2)
+    with Service(*PUBLISH, SHOP, File.url):
+        assert "another publisher" in maniac(*PUBLISH, SHOP, File.url, code=5)
 
 
 def pruned_history():
@@ -167,15 +171,15 @@ def restored_store():
     db = filled()
     db.execute("SELECT maniac_backup('backup.maniac')").fetchall()
     db.execute("UPDATE t SET v = 'lost'")
-    maniac("publish", SHOP, File.url, "--once")
+    maniac(*PUBLISH, SHOP, File.url, "--once")
     db.close()
     shutil.rmtree(SHOP)
     os.rename("backup.maniac", SHOP)
     db = shop()
     for _ in range(3):
-        assert "cannot continue" in maniac("publish", SHOP, File.url, "--once", code=4)
+        assert "cannot continue" in maniac(*PUBLISH, SHOP, File.url, "--once", code=4)
         db.execute("UPDATE t SET v = random()")
-    maniac("publish", SHOP, File.url, "--once", "--snapshot", "when_needed")
+    maniac(*PUBLISH, SHOP, File.url, "--once", "--snapshot", "when_needed")
     assert_rebuilt(File().read("shop"), db)
 
 
@@ -194,8 +198,8 @@ def unreadable_table():
 def encrypted_store():
     pathlib.Path("key").write_text("ab" * 32)
     db = filled(parameters="&keyfile=key")
-    maniac("publish", SHOP, "-", "--once", code=1)
-    assert_rebuilt(of_lines(maniac("publish", SHOP, "-", "--once", "--keyfile", "key")), db)
+    maniac(*PUBLISH, SHOP, "-", "--once", code=1)
+    assert_rebuilt(of_lines(maniac(*PUBLISH, SHOP, "-", "--once", "--keyfile", "key")), db)
 
 
 def followed_file():
@@ -204,7 +208,7 @@ def followed_file():
     for run in range(2):
         # No process follows this commit, so it arrives as a resync.
         db.execute("INSERT INTO t(v) VALUES (?)", [run])
-        with Service("publish", "app.db", sink.url):
+        with Service(*PUBLISH, "app.db", sink.url):
             db.executescript(f"UPDATE t SET v = v + 1; ALTER TABLE t ADD c{run}; VACUUM; INSERT INTO t(v) VALUES (7)")
             eventually(lambda: Consumer("app").consume(sink.read("app")).contents() == tables_of(db))
 
@@ -213,7 +217,7 @@ def bucket():
     db, sink, url = filled(), File(), f"file://{os.getcwd()}/bucket"
     db.execute("""SELECT maniac_remote(?, '{"upload_interval": "10ms"}')""", [url]).fetchall()
     db.execute("SELECT maniac_wait_remote()").fetchall()
-    with Service("publish", url, sink.url, "--name", "shop"):
+    with Service(*PUBLISH, url, sink.url, "--name", "shop"):
         eventually(lambda: sink.read("shop"))
         db.execute("UPDATE t SET v = 1")
         eventually(lambda: has_reached(sink, head(db)))
@@ -224,8 +228,8 @@ def nats_outage():
     db, sink = filled(), Nats("--user", "u", "--pass", "pw", credentials="u:pw@")
     with contextlib.ExitStack() as stack:
         with sink:
-            assert "uthorization" in maniac("publish", SHOP, f"nats://127.0.0.1:{sink.port}", code=1)
-            publisher = stack.enter_context(Service("publish", SHOP, sink.url))
+            assert "uthorization" in maniac(*PUBLISH, SHOP, f"nats://127.0.0.1:{sink.port}", code=1)
+            publisher = stack.enter_context(Service(*PUBLISH, SHOP, sink.url))
             eventually(lambda: has_reached(sink, head(db)))
         db.execute("UPDATE t SET v = 1")
         assert "retrying" in publisher.process.stderr.readline()
@@ -237,33 +241,34 @@ def nats_outage():
 
 def nats_limits():
     db = filled()
+    assert "secret" not in maniac(*PUBLISH, SHOP, "nats://user:secret@127.0.0.1:1", "--once", code=1)
     with Nats() as sink:
-        maniac("publish", SHOP, sink.url, "--once")
+        maniac(*PUBLISH, SHOP, sink.url, "--once")
         events = sink.read("shop")
         sink.call(lambda jetstream: jetstream.purge_stream("shop"))
         db.execute("UPDATE t SET v = 1")
-        assert "has deleted the last event" in maniac("publish", SHOP, sink.url, "--once", code=4)
-        maniac("publish", SHOP, sink.url, "--once", "--after", events[-1].position)
+        assert "has deleted the last event" in maniac(*PUBLISH, SHOP, sink.url, "--once", code=4)
+        maniac(*PUBLISH, SHOP, sink.url, "--once", "--after", events[-1].position)
         assert assert_rebuilt(events + sink.read("shop"), db).seen["snapshot"] == 1
         sink.call(lambda jetstream: jetstream.purge_stream("shop"))
-        maniac("publish", SHOP, sink.url, "--once", "--snapshot", "when_needed")
+        maniac(*PUBLISH, SHOP, sink.url, "--once", "--snapshot", "when_needed")
         assert assert_rebuilt(sink.read("shop"), db).seen["t"] == 1
         db.execute("UPDATE t SET v = iif(id = 2, zeroblob(2000000), 0)")
         for _ in range(2):
-            assert "max_payload" in maniac("publish", SHOP, sink.url, "--once", code=1)
+            assert "max_payload" in maniac(*PUBLISH, SHOP, sink.url, "--once", code=1)
         assert Consumer("shop").consume(sink.read("shop")).seen["u"] == 1
         sink.call(lambda jetstream: jetstream.add_stream(name="shared", subjects=["x.>", "y"]))
-        assert "exactly" in maniac("publish", SHOP, sink.url, "--once", "--name", "x", code=1)
+        assert "exactly" in maniac(*PUBLISH, SHOP, sink.url, "--once", "--name", "x", code=1)
         db.executescript("CREATE TABLE keys(k TEXT PRIMARY KEY); INSERT INTO keys VALUES (hex(zeroblob(35000)))")
-        maniac("publish", SHOP, sink.url, "--once", "--name", "large", "--table", "keys")
+        maniac(*PUBLISH, SHOP, sink.url, "--once", "--name", "large", "--table", "keys")
         sink.call(lambda jetstream: jetstream.add_stream(name="small", subjects=["small", "small.>"], max_msg_size=5000))
-        assert "max_msg_size" in maniac("publish", SHOP, sink.url, "--name", "small", "--table", "keys", code=1)
+        assert "max_msg_size" in maniac(*PUBLISH, SHOP, sink.url, "--name", "small", "--table", "keys", code=1)
 
 
 def nats_rivals():
     db = filled(1500)
     with Nats() as sink:
-        command = [MANIAC, "publish", SHOP, sink.url]
+        command = [MANIAC, *PUBLISH, SHOP, sink.url]
         rivals = [subprocess.Popen(command, stderr=subprocess.PIPE, text=True) for _ in range(3)]
         try:
             while sum(rival.poll() is None for rival in rivals) > 1:
@@ -280,7 +285,7 @@ def nats_rivals():
 def kafka_resumes():
     db, name = filled(), f"shop{os.getpid()}"
     with Kafka() as sink:
-        publish = lambda: maniac_json("publish", SHOP, sink.url, "--name", name, "--once")["events"]
+        publish = lambda: maniac_json(*PUBLISH, SHOP, sink.url, "--name", name, "--once")["events"]
         assert (publish(), publish()) == (6, 0)
         events = of_sql(db, None, None, None, name)
         db.executescript("DELETE FROM t WHERE id = 2; ALTER TABLE t ADD w")
@@ -293,9 +298,9 @@ def kafka_resumes():
 def kafka_rivals():
     db, name = filled(), f"shop{os.getpid()}"
     with Kafka() as sink:
-        with Service("publish", SHOP, sink.url, "--name", name) as first:
+        with Service(*PUBLISH, SHOP, sink.url, "--name", name) as first:
             eventually(lambda: has_reached(sink, head(db), name))
-            with Service("publish", SHOP, sink.url, "--name", name):
+            with Service(*PUBLISH, SHOP, sink.url, "--name", name):
                 db.execute("UPDATE t SET v = 1")
                 assert first.process.wait(120) == 5 and "taken over" in first.process.stderr.read()
                 eventually(lambda: has_reached(sink, head(db), name))
@@ -427,11 +432,11 @@ def random_kills(sink, steps=STEPS):
     with sink:
         if isinstance(sink, Kafka) and sink.is_mock:
             # The mock would deliver an aborted snapshot, and its newer replacement too.
-            maniac("publish", SHOP, sink.url, "--name", name, "--once")
+            maniac(*PUBLISH, SHOP, sink.url, "--name", name, "--once")
         try:
             for _ in range(steps):
                 if publisher is None:
-                    publisher = Service("publish", SHOP, sink.url, "--name", name)
+                    publisher = Service(*PUBLISH, SHOP, sink.url, "--name", name)
                 history.step()
                 if history.random.random() < 0.1:
                     history.db.execute("UPDATE large_table SET v = random()")
@@ -442,14 +447,15 @@ def random_kills(sink, steps=STEPS):
         finally:
             if publisher:
                 publisher.kill()
-        maniac("publish", SHOP, sink.url, "--name", name, "--once")
+        maniac(*PUBLISH, SHOP, sink.url, "--name", name, "--once")
         consumer = Consumer(name, check_version).consume(sink.read(name))
         assert (consumer.version, consumer.open, consumer.seen["snapshot"]) == (head(history.db), None, 1)
 
 
-run_case({
-    **globals(),
-    "random_file": lambda: random_kills(File()),
-    "random_nats": lambda: random_kills(Nats()),
-    "random_kafka": lambda: random_kills(Kafka(), STEPS // 3),
-})
+if __name__ == "__main__":
+    run_case({
+        **globals(),
+        "random_file": lambda: random_kills(File()),
+        "random_nats": lambda: random_kills(Nats()),
+        "random_kafka": lambda: random_kills(Kafka(), STEPS // 3),
+    })

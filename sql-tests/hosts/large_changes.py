@@ -49,7 +49,7 @@ def pieces_have_every_change_in_order():
         assert db.execute(sql).fetchall() == expected, function
         assert db.execute(f"{sql} WHERE table_name = 'b'").fetchall() == [row for row in expected if row[0] == "b"], function
     columns = "value ->> '$.source.table', key ->> 'k', value ->> '$.before.v', value ->> '$.after.v'"
-    assert db.execute(f"SELECT {columns} FROM maniac_events({start}) WHERE op IN ('c', 'u', 'd')").fetchall() == expected
+    assert db.execute(f"SELECT {columns} FROM maniac_events({start}) WHERE op IN ('c', 'u', 'd') AND format = 'stored'").fetchall() == expected
 
 
 def anonymous_bytes():

@@ -191,7 +191,7 @@ def publishers():
             assert values["publisher_lag_seconds"] == [0] and values["publisher_events_total"] > [0], values
             assert json.loads(request(f"{dashboard_url()}/api/overview").text)["publishers"][0]["version"] == version
     lines = map(json.loads, events.read_text().splitlines())
-    assert [line["key"]["id"] for line in lines if line["topic"].endswith(".t")] == [1, 2, 3]
+    assert [line["key"]["payload"]["id"] for line in lines if line["topic"].endswith(".t")] == [1, 2, 3]
     with running("serve", config):
         await_health("ok\n")
         events.rename("sink/rotated")

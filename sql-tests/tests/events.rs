@@ -1,10 +1,31 @@
-//! Change events. The cases are in `hosts/events.py`.
+//! Change events. The cases are in `hosts/events.py`, `typed_events.py` and `event_engines.py`.
 
 use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn events_have_the_documented_form() {
     run_cases("events.py", &["envelope", "options", "large_tables"]);
+}
+
+#[test]
+fn events_have_what_debezium_consumers_need() {
+    run_cases("typed_events.py", &["declared_types", "mismatches", "other_tables_are_undisturbed", "older_position"]);
+}
+
+#[test]
+fn random_histories_are_rebuilt_from_topics_alone() {
+    run_cases("typed_events.py", &["random_topics"]);
+}
+
+#[test]
+fn kafka_is_retried_from_the_first_request() {
+    run_cases("typed_events.py", &["kafka_retries_first_request"]);
+}
+
+#[test]
+#[ignore = "needs tools/setup.sh consumers; make torture runs this"]
+fn real_consumers_rebuild_a_history() {
+    run_cases("event_engines.py", &["flink", "connect", "pathway"]);
 }
 
 #[test]

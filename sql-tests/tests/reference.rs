@@ -52,8 +52,14 @@ fn list_item(label: &str, names: &[String]) -> String {
 
 fn section(function: &Function) -> String {
     let Function { name, kind, description, positional, named, columns } = function;
-    let lists = [list_item("Options", named), list_item("Columns", columns)];
-    let text = format!("\n### `{name}({})` ({kind})\n\n{description}\n\n{}", positional.join(", "), lists.concat());
+    let mut lists = [list_item("Options", named), list_item("Columns", columns)].concat();
+    let mut heading = format!("### `{name}({})` ({kind})", positional.join(", "));
+    // A heading cannot be wrapped.
+    if heading.len() > LINE_LENGTH {
+        heading = format!("### `{name}(...)` ({kind})");
+        lists.insert_str(0, &list_item("Arguments", positional));
+    }
+    let text = format!("\n{heading}\n\n{description}\n\n{lists}");
     format!("{}\n", text.trim_end())
 }
 

@@ -669,6 +669,8 @@ fn json_object(text: &str) -> serde_json::Result<JsonObject> {
     serde_json::from_str(text)
 }
 
+pub const EVENT_FORMATS: [&str; 3] = ["connect", "payload", "stored"];
+pub const MISMATCH_POLICIES: [&str; 3] = ["error", "text", "null"];
 pub const SNAPSHOT_MODES: [&str; 4] = ["initial", "when_needed", "always", "no_data"];
 
 #[derive(clap::Args)]
@@ -691,6 +693,13 @@ pub struct Publish {
     /// When to send all rows: to a new sink, also if its position is lost, at each start, or never
     #[arg(long, value_name = "MODE", default_value = "initial", value_parser = SNAPSHOT_MODES)]
     pub snapshot: String,
+    /// Declared types with or without Kafka Connect's schemas, or SQLite's stored values
+    /// [default: that of the sink's events, or else connect]
+    #[arg(long, value_parser = EVENT_FORMATS)]
+    pub format: Option<String>,
+    /// What becomes of a value that does not fit its declared type [default: as before, or else error]
+    #[arg(long, value_name = "POLICY", value_parser = MISMATCH_POLICIES)]
+    pub on_mismatch: Option<String>,
     /// Exit when the sink has the current head
     #[arg(long)]
     pub once: bool,

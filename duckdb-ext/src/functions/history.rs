@@ -55,14 +55,16 @@ pub static EVENTS: Function<Instance> = relation_function!(
         Parameter::Named("name", Kind::Text),
         Parameter::Named("tables", Kind::Text),
         Parameter::Named("snapshot", Kind::Text),
+        Parameter::Named("format", Kind::Text),
+        Parameter::Named("on_mismatch", Kind::Text),
         KEYFILE,
     ],
     |instance, args| {
         let [from, to] = ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
         let [name, tables, snapshot] = ["name", "tables", "snapshot"].map(|name| args.text(name));
-        read(instance, args, |store, branch| {
-            relations::events(&Stream::new(store, branch), EventsOf { from, to, name, tables, snapshot })
-        })
+        let [format, on_mismatch] = ["format", "on_mismatch"].map(|name| args.text(name));
+        let of = EventsOf { from, to, name, tables, snapshot, format, on_mismatch };
+        read(instance, args, |store, branch| relations::events(&Stream::new(store, branch), of))
     }
 );
 

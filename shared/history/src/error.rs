@@ -50,6 +50,12 @@ pub enum HistoryError {
     /// An argument of `maniac_events` is invalid.
     #[error("{0}")]
     BadEventOption(String),
+    /// A value of a change event does not fit its declared type.
+    #[error(
+        "the events stop before a value of {table}.{column} that does not fit the type {declared}. To continue, set \
+         on_mismatch (--on-mismatch) to 'text', which sends such values as strings, or to 'null'"
+    )]
+    EventMismatch { table: String, column: String, declared: String },
     /// Change events cannot continue from a consumer's position.
     #[error(
         "the events cannot continue after version {version}, because {reason}. The snapshot mode when_needed replaces \
@@ -75,7 +81,7 @@ impl HistoryError {
             HistoryError::Changeset { .. } | HistoryError::MigrationRecord { .. } => Kind::Corrupt,
             HistoryError::MigrationBase => Kind::Misuse,
             HistoryError::EventsDeferred { .. } => Kind::Corrupt,
-            HistoryError::BadEventOption(_) => Kind::Input,
+            HistoryError::BadEventOption(_) | HistoryError::EventMismatch { .. } => Kind::Input,
             HistoryError::BadKey { .. } | HistoryError::BadFilter(_) | HistoryError::HiddenRowid { .. } => Kind::Input,
             HistoryError::NoSuchRow { .. } | HistoryError::PositionLost { .. } => Kind::NotFound,
             HistoryError::Schema { source, .. } => source.kind(),

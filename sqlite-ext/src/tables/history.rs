@@ -106,6 +106,8 @@ pub const EVENTS: TableFunction = TableFunction {
         ("name", "TEXT"),
         ("tables", "TEXT"),
         ("snapshot", "TEXT"),
+        ("format", "TEXT"),
+        ("on_mismatch", "TEXT"),
     ],
     ..TableFunction::new(relations::EVENTS, events)
 };
@@ -118,6 +120,8 @@ fn events(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsR
         name: arguments.text("name")?,
         tables: arguments.text("tables")?,
         snapshot: arguments.text("snapshot")?,
+        format: arguments.text("format")?,
+        on_mismatch: arguments.text("on_mismatch")?,
     };
     Ok(relations::events(database.stream(branch), of)?)
 }

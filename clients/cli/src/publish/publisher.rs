@@ -21,6 +21,8 @@ const BATCH_EVENTS: usize = 1_000;
 const MAX_BATCH_EVENTS: usize = 10_000;
 const MAX_BATCH_BYTES: usize = 8 << 20;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// With `--once`, the publisher fails after this many retries in which it has sent nothing.
+const MAX_RETRIES_ONCE: usize = 10;
 
 pub struct Publisher<'a> {
     args: &'a Publish,
@@ -64,28 +66,32 @@ impl<'a> Publisher<'a> {
 
     /// Publishes until a signal or a lasting failure, or with `--once` up to the head.
     pub fn run(&mut self, destination: &Destination) -> Result {
+        let mut retries = 0;
+        loop {
+            let sent = self.progress.counters().events;
+            let Err(failure) = self.attempt(destination) else { return Ok(()) };
+            retries = if self.progress.counters().events > sent { 1 } else { retries + 1 };
+            let is_retriable = failure.is(Kind::Unavailable) && matches!(destination, Destination::Broker(_));
+            if !is_retriable || (self.args.once && retries > MAX_RETRIES_ONCE) {
+                return Err(failure);
+            }
+            self.progress.fail(&failure, "retrying");
+            signals::sleep(RETRY_DELAY)?;
+        }
+    }
+
+    /// Publishes through one connection.
+    fn attempt(&mut self, destination: &Destination) -> Result {
         let mut sink = self.connect(destination)?;
         if self.args.once {
             return self.send_pending(&mut *sink);
         }
-        self.progress.counters().is_connected = true;
-        self.progress.log("info", &format!("publishing {} to {destination}", self.name));
+        if !std::mem::replace(&mut self.progress.counters().is_connected, true) {
+            self.progress.log("info", &format!("publishing {} to {destination}", self.name));
+        }
         loop {
-            let mut failure = match self.send_pending(&mut *sink).and_then(|()| self.wait()) {
-                Ok(()) => continue,
-                Err(failure) => failure,
-            };
-            sink = loop {
-                if !failure.is(Kind::Unavailable) || !matches!(destination, Destination::Broker(_)) {
-                    return Err(failure);
-                }
-                self.progress.fail(&failure, "retrying");
-                signals::sleep(RETRY_DELAY)?;
-                match self.connect(destination) {
-                    Ok(sink) => break sink,
-                    Err(again) => failure = again,
-                }
-            };
+            self.send_pending(&mut *sink)?;
+            self.wait()?;
         }
     }
 
@@ -97,7 +103,8 @@ impl<'a> Publisher<'a> {
             Resume::After(position) => position,
             Resume::Snapshot => {
                 self.mode = "always";
-                None
+                // The snapshot takes its format from the position.
+                self.position.take()
             }
             Resume::Lost => {
                 let message = format!(
@@ -114,14 +121,18 @@ impl<'a> Publisher<'a> {
     /// Sends the events up to the head.
     fn send_pending(&mut self, sink: &mut dyn Sink) -> Result {
         const EVENTS: &str =
-            "SELECT version, op, topic, key, value, position FROM maniac_events(?, NULL, NULL, ?, ?, ?)";
-        let Publisher { session, name, tables, mode, position, version, progress, is_fenced, .. } = self;
+            "SELECT version, op, topic, key, value, position FROM maniac_events(?, NULL, NULL, ?, ?, ?, ?, ?)";
+        let Publisher { args, session, name, tables, mode, position, version, progress, is_fenced, .. } = self;
         let explain = |error| session.explain(error);
         if *version == 0 {
             *version = session.value("SELECT maniac_head()", [])?.as_i64().unwrap_or(0);
         }
         let mut statement = session.connection().prepare_cached(EVENTS).map_err(explain)?;
-        let mut rows = statement.query((&*position, &*name, &*tables, *mode)).map_err(explain)?;
+        // A position knows its format, unlike the version, time or tag that `--after` may give.
+        let has_format = position.as_ref().is_some_and(|text| text.starts_with("e1:") || text.starts_with("e2:"));
+        let format = args.format.as_deref().or((!has_format).then_some("connect"));
+        let mut rows =
+            statement.query((&*position, &*name, &*tables, *mode, format, &args.on_mismatch)).map_err(explain)?;
         let (mut batch, mut bytes, mut complete) = (Vec::new(), 0, 0);
         loop {
             let next = rows.next().and_then(|row| row.map(read).transpose());

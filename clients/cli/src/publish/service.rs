@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::destination::Destination;
 use super::progress::{Counters, Progress};
 use super::publisher::Publisher;
-use crate::args::{Publish, SNAPSHOT_MODES};
+use crate::args::{EVENT_FORMATS, MISMATCH_POLICIES, Publish, SNAPSHOT_MODES};
 use crate::context::{Context, Session};
 use crate::failure::{Failure, Result};
 use crate::monitoring::location;
@@ -35,6 +35,8 @@ pub struct PublishConfig {
     tables: Vec<String>,
     after: Option<String>,
     snapshot: Option<String>,
+    format: Option<String>,
+    on_mismatch: Option<String>,
     /// Identifies the publisher in logs and metrics. It has no credentials.
     #[serde(skip)]
     pub label: String,
@@ -46,9 +48,16 @@ pub struct PublishConfig {
 impl PublishConfig {
     /// Makes relative paths start at `directory`, and checks the settings.
     pub fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
-        if self.snapshot.as_deref().is_some_and(|mode| !SNAPSHOT_MODES.contains(&mode)) {
-            return Err(format!("needs one of these as its `snapshot`: {}", SNAPSHOT_MODES.join(", ")));
-        } else if self.keyfile.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+        for (setting, value, choices) in [
+            ("snapshot", &self.snapshot, &SNAPSHOT_MODES[..]),
+            ("format", &self.format, &EVENT_FORMATS),
+            ("on_mismatch", &self.on_mismatch, &MISMATCH_POLICIES),
+        ] {
+            if value.as_deref().is_some_and(|value| !choices.contains(&value)) {
+                return Err(format!("needs one of these as its `{setting}`: {}", choices.join(", ")));
+            }
+        }
+        if self.keyfile.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
             return Err("has an empty `keyfile`".into());
         }
         for relative in self.keyfile.iter_mut().chain([&mut self.store]) {
@@ -124,13 +133,15 @@ impl Supervised for PublishService {
         while self.config.is_followed_here && !self.has_commit().unwrap_or(false) {
             signals::sleep(POLL_INTERVAL)?;
         }
-        let PublishConfig { store, url, branch, name, tables, after, snapshot, .. } = self.config.clone();
+        let PublishConfig { store, url, branch, name, tables, after, snapshot, format, on_mismatch, .. } =
+            self.config.clone();
         let snapshot = match snapshot.as_deref() {
             // A retry is not a new start.
             Some("always") if self.progress.counters().events > 0 => "when_needed",
             mode => mode.unwrap_or("initial"),
         };
-        let args = Publish { store, url, branch, name, tables, after, snapshot: snapshot.into(), once: false };
+        let snapshot = snapshot.into();
+        let args = Publish { store, url, branch, name, tables, after, snapshot, format, on_mismatch, once: false };
         let mut publisher = Publisher::open(&self.context, &args, self.progress.clone(), self.position.clone())?;
         let outcome = publisher.run(&Destination::parse(&args.url)?);
         let is_fenced = publisher.is_fenced;

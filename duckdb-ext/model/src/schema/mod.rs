@@ -1,11 +1,8 @@
 //! Converts source names, types and values to DuckDB's, and plans schema changes.
 
-mod convert;
-mod decimal;
-mod json;
-mod jsonb;
 mod layout;
 mod lineage;
+mod literal;
 mod mapped_table;
 mod mapping;
 mod mirror_table;
@@ -16,14 +13,15 @@ mod projection;
 mod representation;
 mod selection;
 mod tables;
-pub mod time;
 mod time_format;
-mod types;
 mod widen;
 
-pub use convert::{Cell, Fitted, Store, cast_text, fit, fit_into, is_exact, is_plain, is_utf8, show, typed_literal};
+pub use convert::{Cell, Fitted, Store, cast_text, fit, fit_into, is_exact, is_plain, is_utf8, show};
 pub use decimal::{DISPLAYED_DIGITS, has_short_text};
 pub use lineage::Lineage;
+pub use literal::typed_literal;
+pub use maniac_types::{ColumnType, time};
+use maniac_types::{convert, decimal};
 pub use mapped_table::map_table;
 pub use mapping::{History, Mapping, MappingError, Mappings, Pairs};
 pub use mirror_table::{
@@ -38,5 +36,4 @@ pub use representation::{ColumnProfile, Representation};
 pub use selection::Selection;
 pub use tables::Tables;
 pub use time_format::TimeFormat;
-pub use types::ColumnType;
 pub use widen::ValueProfile;

@@ -3,10 +3,10 @@
 //! A mirror's conversions merge values: 1 and '1' in a VARCHAR, or two spellings of one TIMESTAMP.
 //! They can be inverted if all values of a column have the same representation in SQLite.
 
+use super::ColumnType;
 use super::convert::{Cell, EXACT_IN_DOUBLE, Fitted, fit, is_utf8};
 use super::time::MICROS_PER_DAY;
 use super::time_format::TimeFormat;
-use super::types::ColumnType;
 use crate::source::BorrowedValue as Value;
 
 /// The largest power of ten that a double represents exactly.

@@ -4,21 +4,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use maniac_diff::match_changed;
-use maniac_sqlite_format::{Schema, Table};
-use maniac_store::Snapshot;
+use maniac_sqlite_format::Table;
 
 use super::position::Origin;
 use super::publication::Publication;
-use super::rows::{Change, ChangeKind, ChangesetRows, TableScan};
+use super::rows::{Change, ChangeKind, ChangesetRows};
+use super::scan::{State, TableScan};
+use super::selection::TableSelection;
 use super::table::EventTable;
 use crate::HistoryError;
 use crate::pieces::Pieces;
-
-/// A version of the database.
-pub struct State {
-    pub snapshot: Arc<Snapshot>,
-    pub schema: Arc<Schema>,
-}
 
 enum Part {
     One(Change),
@@ -39,16 +34,36 @@ pub struct Changes {
 
 impl Changes {
     /// Returns the definitions of all tables, and then their rows.
-    pub fn of_snapshot(publication: &mut Publication, state: &State, origin: Origin) -> Changes {
+    pub fn of_snapshot(publication: &mut Publication, state: &State, origin: &Origin) -> Changes {
         let tables: Vec<_> = state.schema.tables.iter().filter_map(|table| publication.table(table)).collect();
         let mut parts: VecDeque<_> = tables.iter().map(|table| schema_change(table, table.defined(None))).collect();
-        for table in tables.iter().filter(|_| origin != Origin::Schema) {
-            if origin == Origin::Replacement {
-                // A compacted Kafka topic refuses a message without a key.
-                let kind = ChangeKind::Data { op: "t", key: "{}".into(), before: None, after: None };
+        for table in tables.iter().filter(|_| *origin != Origin::Schema) {
+            if *origin == Origin::Replacement {
+                let kind = ChangeKind::Data { op: "t", key: table.empty_key(), before: None, after: None };
                 parts.push_back(Part::One(Change { table: table.clone(), kind }));
             }
-            parts.push_back(Part::Scan(TableScan::new(&state.snapshot, table, "r")));
+            parts.push_back(Part::Scan(TableScan::new(state, table, "r")));
+        }
+        Changes { parts, ..Changes::default() }
+    }
+
+    /// Drops the tables that only the `previous` selection has, and creates those that it lacks.
+    pub fn of_selection(
+        publication: &Publication,
+        state: &State,
+        previous: &TableSelection,
+        has_rows: bool,
+    ) -> Changes {
+        let mut parts = VecDeque::new();
+        let is_selected = |table: &Table| publication.selection().includes(&table.name);
+        let changed = state.schema.tables.iter().filter(|table| is_selected(table) != previous.includes(&table.name));
+        for table in changed.filter_map(|table| publication.describe(table)) {
+            let scan = |op| has_rows.then(|| Part::Scan(TableScan::new(state, &table, op)));
+            let both = match is_selected(&table.definition) {
+                true => [Some(schema_change(&table, table.defined(None))), scan("r")],
+                false => [scan("d"), Some(schema_change(&table, table.dropped()))],
+            };
+            parts.extend(both.into_iter().flatten());
         }
         Changes { parts, ..Changes::default() }
     }
@@ -77,15 +92,20 @@ impl Changes {
                 if old.definition.sql != new.definition.sql {
                     definitions.push(schema_change(new, new.defined(Some(&pair))));
                 }
+                if new.reshapes(old) {
+                    parts.push_back(Part::Scan(TableScan::new(before, old, "d").except(&after, new)));
+                    scans.push(Part::Scan(TableScan::new(&after, new, "c").except(before, old)));
+                    skipped.push(new.definition.name.clone());
+                }
                 continue;
             }
             if let Some(old) = &old {
-                parts.push_back(Part::Scan(TableScan::new(&before.snapshot, old, "d")));
+                parts.push_back(Part::Scan(TableScan::new(before, old, "d")));
                 parts.push_back(schema_change(old, old.dropped()));
             }
             if let Some(new) = &new {
                 definitions.push(schema_change(new, new.defined(None)));
-                scans.push(Part::Scan(TableScan::new(&after.snapshot, new, "c")));
+                scans.push(Part::Scan(TableScan::new(&after, new, "c")));
                 skipped.push(new.definition.name.clone());
             }
         }

@@ -6,6 +6,8 @@ use std::collections::HashMap;
 use maniac_base::{Checksum, Version};
 
 use super::changes::Changes;
+use super::connect::{self, TopicTypes};
+use super::format::Format;
 use super::json::{push_integer, quoted};
 use super::position::{Origin, Progress, StepId};
 use super::publication::Publication;
@@ -44,6 +46,7 @@ pub struct Step {
     /// The position after the last event.
     position: String,
     origin: Origin,
+    has_schemas: bool,
     changes: Changes,
     phase: Phase,
     events: u64,
@@ -62,7 +65,7 @@ pub struct Step {
 
 impl Step {
     /// `time_ms` is the time that the events show.
-    pub fn new(publication: &Publication, id: StepId, time_ms: i64, origin: Origin, changes: Changes) -> Step {
+    pub fn new(publication: &Publication, id: &StepId, time_ms: i64, origin: Origin, changes: Changes) -> Step {
         let (name, branch, version) = (&publication.name, quoted(&publication.branch), id.version.0);
         let source = format!(
             r#""source":{{"version":"{}","connector":"maniac","name":"{name}","ts_ms":{time_ms},"db":"{name}","schema":"main","branch":{branch},"txId":{version}"#,
@@ -73,6 +76,7 @@ impl Step {
             time_ms,
             position: id.text(),
             origin,
+            has_schemas: id.encoding.format == Format::Connect,
             changes,
             phase: Phase::Begin,
             events: 0,
@@ -88,11 +92,15 @@ impl Step {
 
     /// Returns what the events so far amount to.
     pub fn progress(&self) -> Progress {
-        Progress { origin: self.origin, events: self.events, checksum: self.checksum.value() & u64::from(u32::MAX) }
+        Progress {
+            origin: self.origin.clone(),
+            events: self.events,
+            checksum: self.checksum.value() & u64::from(u32::MAX),
+        }
     }
 
     fn is_snapshot(&self) -> bool {
-        !matches!(self.origin, Origin::Version(_))
+        !matches!(self.origin, Origin::Version(_) | Origin::Selection { .. })
     }
 
     pub fn next(&mut self, publication: &mut Publication) -> Result<Option<Event>, HistoryError> {
@@ -110,7 +118,7 @@ impl Step {
                 let name = &publication.name;
                 let (key, value) =
                     (format!(r#"{{"serverName":"{name}"}}"#), format!(r#"{{"ts_ms":{}}}"#, self.time_ms));
-                self.event("heartbeat", format!("{name}.heartbeat"), key, Some(value))
+                self.metadata("heartbeat", format!("{name}.heartbeat"), &connect::HEARTBEAT, key, value)
             }
             Phase::Tombstone(topic, key) => self.event("tombstone", topic, key, None),
             Phase::Changes => match self.changes.next(publication)? {
@@ -130,12 +138,21 @@ impl Step {
         Event { version: self.version, op, topic, key, value, position }
     }
 
+    /// Returns an event that has no row.
+    fn metadata(&mut self, op: &'static str, topic: String, types: &TopicTypes, key: String, value: String) -> Event {
+        match self.has_schemas {
+            true => self.event(op, topic, connect::wrap(&types[0], &key), Some(connect::wrap(&types[1], &value))),
+            false => self.event(op, topic, key, Some(value)),
+        }
+    }
+
     fn boundary(&mut self, publication: &Publication, op: &'static str, counts: &str) -> Event {
         let (status, version, time_ms) = (op.to_ascii_uppercase(), self.version.0, self.time_ms);
         let snapshot = self.is_snapshot();
         let value =
             format!(r#"{{"status":"{status}","id":"{version}","ts_ms":{time_ms},"snapshot":{snapshot},{counts}}}"#);
-        self.event(op, format!("{}.transaction", publication.name), format!(r#"{{"id":"{version}"}}"#), Some(value))
+        let key = format!(r#"{{"id":"{version}"}}"#);
+        self.metadata(op, format!("{}.transaction", publication.name), &connect::TRANSACTION, key, value)
     }
 
     fn end(&mut self, publication: &Publication) -> Event {
@@ -156,6 +173,7 @@ impl Step {
         let snapshot = match self.is_snapshot() {
             true if self.changes.has_next(publication)? => "true",
             true => "last",
+            false if matches!(kind, ChangeKind::Data { op: "r", .. }) => "incremental",
             false => "false",
         };
         let source = [&self.source, r#","snapshot":""#, snapshot, r#"","table":"#, &table.name, "}"];
@@ -166,10 +184,17 @@ impl Step {
                 let database = format!(r#""databaseName":"{name}""#);
                 let value = format!(r#"{{{source},"ts_ms":{time_ms},{database},"schemaName":"main",{members}}}"#);
                 self.checksum.with(members.as_bytes());
-                return Ok(self.event("schema", name.clone(), format!("{{{database}}}"), Some(value)));
+                return Ok(self.metadata(
+                    "schema",
+                    name.clone(),
+                    &connect::SCHEMA_CHANGE,
+                    format!("{{{database}}}"),
+                    value,
+                ));
             }
         };
-        let [before, after] = [&before, &after].map(|row| row.as_deref().unwrap_or("null"));
+        let kinds = [&before, &after].map(|row| row.as_ref().map_or(&table.row_kind, |row| &row.kind));
+        let [before, after] = [&before, &after].map(|row| row.as_ref().map_or("null", |row| &row.json));
         let mut value = String::with_capacity(before.len() + after.len() + self.source.len() + table.name.len() + 200);
         value.extend([r#"{"before":"#, before, r#","after":"#, after, ","]);
         self.checksum.with(table.name.as_bytes()).with(value.as_bytes());
@@ -180,6 +205,9 @@ impl Step {
         value.push_str(r#","data_collection_order":"#);
         push_integer(&mut value, order);
         value.push_str("}}");
+        if let [Some(before), Some(after)] = kinds {
+            value = connect::wrap_envelope(&table.topic, before, after, &value);
+        }
         if op == "d" {
             self.phase = Phase::Tombstone(table.topic.clone(), key.clone());
         }

@@ -9,18 +9,24 @@
 //! The events of a step depend only on the history, so a consumer can resume at any event.
 
 mod changes;
+mod column;
+mod connect;
 mod cursor;
 mod envelope;
+mod format;
 mod json;
 mod position;
 mod publication;
 mod rows;
+mod scan;
+mod selection;
 mod stream;
 mod table;
 #[cfg(test)]
 mod tests;
 
 pub use envelope::Event;
+pub use format::Encoding;
 pub use position::Position;
 pub use publication::Publication;
 pub use stream::{Events, SnapshotMode, Start};

@@ -4,14 +4,18 @@ use std::str::FromStr;
 
 use maniac_base::Version;
 
+use super::format::{Encoding, Format};
 use super::json::push_integer;
+use super::selection::TableSelection;
 use crate::HistoryError;
 
 /// Starts every position. No tag or time starts like this.
-const PREFIX: &str = "e1:";
+const PREFIX: &str = "e2:";
+/// Starts the positions of the releases that had only the format `stored`.
+const OLD_PREFIX: &str = "e1:";
 
 /// The state that a step starts from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// The consumer has this version, so the step is a transaction.
     Version(Version),
@@ -21,13 +25,17 @@ pub enum Origin {
     Replacement,
     /// The consumer gets only the definitions of the tables.
     Schema,
+    /// The consumer has the step's version, but of other tables.
+    Selection { previous: TableSelection, has_rows: bool },
 }
 
 /// Identifies a step: the events that take a consumer to one version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StepId {
-    /// See `Publication::id`.
-    pub publication: u64,
+    /// The checksum of the ids of the store and the branch.
+    pub source: u64,
+    pub encoding: Encoding,
+    pub selection: TableSelection,
     pub version: Version,
     /// The commit time in milliseconds since the Unix epoch, or 0 if its entry was pruned. It
     /// distinguishes the versions that a restored store has numbered again.
@@ -35,7 +43,7 @@ pub struct StepId {
 }
 
 /// How much of a step has been delivered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub origin: Origin,
     pub events: u64,
@@ -44,7 +52,7 @@ pub struct Progress {
 }
 
 /// The position after an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
     pub step: StepId,
     /// `None` after the step's last event.
@@ -54,11 +62,12 @@ pub struct Position {
 impl Position {
     /// Returns true if an argument is to be parsed as a position, and not as a version.
     pub fn is_meant(text: &str) -> bool {
-        text.starts_with(PREFIX)
+        text.starts_with(PREFIX) || text.starts_with(OLD_PREFIX)
     }
 
     fn parse(text: &str) -> Option<Position> {
-        let fields: Vec<&str> = text.strip_prefix(PREFIX)?.split(':').collect();
+        let fields: Vec<&str> =
+            text.strip_prefix(PREFIX).or_else(|| text.strip_prefix(OLD_PREFIX))?.split(':').collect();
         let ([publication, version, time_ms], rest) = fields.split_first_chunk()?;
         let progress = match rest {
             [] => None,
@@ -67,14 +76,28 @@ impl Position {
                     "s" => Origin::Snapshot,
                     "r" => Origin::Replacement,
                     "n" => Origin::Schema,
+                    _ if origin.starts_with(['t', 'd']) => Origin::Selection {
+                        previous: TableSelection::parse(&origin[1..])?,
+                        has_rows: origin.starts_with('t'),
+                    },
                     version => Origin::Version(Version(version.parse().ok()?)),
                 };
                 Some(Progress { origin, events: events.parse().ok()?, checksum: checksum.parse().ok()? })
             }
             _ => return None,
         };
-        let (publication, version) = (u64::from_str_radix(publication, 16).ok()?, Version(version.parse().ok()?));
-        Some(Position { step: StepId { publication, version, time_ms: time_ms.parse().ok()? }, progress })
+        let (source, encoding, selection) = if text.starts_with(OLD_PREFIX) {
+            (*publication, Encoding { format: Format::Stored, ..Encoding::default() }, TableSelection::default())
+        } else {
+            let (source, options) = publication.split_once('-')?;
+            let (letters, selection) = options.split_at_checked(2)?;
+            (source, Encoding::of_letters(letters)?, TableSelection::parse(selection)?)
+        };
+        let (source, version) = (u64::from_str_radix(source, 16).ok()?, Version(version.parse().ok()?));
+        Some(Position {
+            step: StepId { source, encoding, selection, version, time_ms: time_ms.parse().ok()? },
+            progress,
+        })
     }
 }
 
@@ -90,7 +113,8 @@ impl FromStr for Position {
 impl StepId {
     /// Returns the position after the step's last event.
     pub fn text(&self) -> String {
-        format!("{PREFIX}{:016x}:{}:{}", self.publication, self.version.0, self.time_ms)
+        let (letters, selection) = (self.encoding.letters(), self.selection.text());
+        format!("{PREFIX}{:016x}-{letters}{selection}:{}:{}", self.source, self.version.0, self.time_ms)
     }
 }
 
@@ -99,11 +123,14 @@ impl Progress {
     pub fn text(&self, step: &str) -> String {
         let mut text = String::with_capacity(step.len() + 40);
         text.extend([step, ":"]);
-        match self.origin {
+        match &self.origin {
             Origin::Version(version) => push_integer(&mut text, version.0),
             Origin::Snapshot => text.push('s'),
             Origin::Replacement => text.push('r'),
             Origin::Schema => text.push('n'),
+            Origin::Selection { previous, has_rows } => {
+                text.extend([if *has_rows { "t" } else { "d" }, &previous.text()])
+            }
         }
         for number in [self.events, self.checksum] {
             text.push(':');

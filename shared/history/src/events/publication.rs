@@ -7,6 +7,9 @@ use maniac_base::{BranchId, Version, checksum};
 use maniac_sqlite_format::{Schema, Table, TableKind};
 use maniac_store::Store;
 
+use super::format::Encoding;
+use super::position::StepId;
+use super::selection::TableSelection;
 use super::table::EventTable;
 use crate::HistoryError;
 
@@ -16,11 +19,13 @@ pub struct Publication {
     pub name: String,
     /// The branch's current name.
     pub branch: String,
-    /// The checksum of the store's id, the branch's id and the selected tables. A position is valid
-    /// only for the same id.
-    pub id: u64,
-    /// The selected names in lower case, or `None` for all tables.
-    selected: Option<Vec<String>>,
+    pub encoding: Encoding,
+    /// The ids of the store and of the branch.
+    identity: Vec<u8>,
+    /// The names that the consumer asks for, sorted and in lower case. Empty for all tables.
+    requested: Vec<String>,
+    /// The tables of the current step. They are those of a position until its step is complete.
+    selection: TableSelection,
     /// The tables that events have been written for, by name.
     tables: HashMap<String, Arc<EventTable>>,
 }
@@ -54,6 +59,7 @@ impl Publication {
         branch: BranchId,
         name: Option<String>,
         tables: Option<&str>,
+        encoding: Encoding,
     ) -> Result<Publication, HistoryError> {
         let branch_name = store.refs().branch_by_id(branch)?.name;
         let name = name.unwrap_or_else(|| default_name(store, branch, &branch_name));
@@ -61,19 +67,62 @@ impl Publication {
             let message = format!("the name \"{name}\" cannot start a topic: use only ASCII letters, digits, _ and -");
             return Err(HistoryError::BadEventOption(message));
         }
-        let selected = tables.map(parse_tables).transpose()?;
+        let requested = tables.map(parse_tables).transpose()?.unwrap_or_default();
         let [first, second] = store.id().halves();
-        let mut identity: Vec<u8> = [first, second, branch.0.into()].into_iter().flat_map(u64::to_le_bytes).collect();
-        identity.extend(selected.iter().flatten().flat_map(|name| name.bytes().chain([0])));
-        Ok(Publication { name, branch: branch_name, id: checksum(&identity), selected, tables: HashMap::new() })
+        let identity: Vec<u8> = [first, second, branch.0.into()].into_iter().flat_map(u64::to_le_bytes).collect();
+        let selection = TableSelection::of(&requested);
+        Ok(Publication { name, branch: branch_name, encoding, identity, requested, selection, tables: HashMap::new() })
     }
 
-    /// Fails if a selected table is missing from the schema at `version`, or cannot be published.
-    pub fn check_selection(&self, schema: &Schema, version: Version) -> Result<(), HistoryError> {
+    pub fn step_id(&self, version: Version, time_ms: i64) -> StepId {
+        let (source, selection) = (checksum(&self.identity), self.selection.clone());
+        StepId { source, encoding: self.encoding, selection, version, time_ms }
+    }
+
+    /// Returns the tables of a step, or `None` if it is from another store or branch.
+    pub fn selection_of(&self, step: &StepId) -> Option<TableSelection> {
+        if step.source == checksum(&self.identity) {
+            return Some(step.selection.clone());
+        }
+        // A position with the prefix `e1` has the names of its tables in the checksum.
+        let names = self.requested.iter().flat_map(|name| name.bytes().chain([0]));
+        let identity: Vec<u8> = self.identity.iter().copied().chain(names).collect();
+        (step.source == checksum(&identity)).then(|| self.requested())
+    }
+
+    pub fn requested(&self) -> TableSelection {
+        TableSelection::of(&self.requested)
+    }
+
+    pub fn selection(&self) -> &TableSelection {
+        &self.selection
+    }
+
+    /// Changes the selection, and returns the previous one.
+    pub fn select(&mut self, selection: TableSelection) -> TableSelection {
+        self.tables.clear();
+        std::mem::replace(&mut self.selection, selection)
+    }
+
+    /// Fails if a requested table is missing from the schema at `version`, or cannot be published.
+    /// The tables that `known` names may have been dropped.
+    pub fn check_selection(
+        &self,
+        schema: &Schema,
+        version: Version,
+        known: &TableSelection,
+    ) -> Result<(), HistoryError> {
         let is_ordinary = |name: &&String| schema.table(name).is_some_and(|table| table.kind == TableKind::Ordinary);
-        let Some(name) = self.selected.iter().flatten().find(|name| !is_ordinary(name)) else { return Ok(()) };
+        let Some(name) = self.requested.iter().find(|name| !known.names(name) && !is_ordinary(name)) else {
+            return Ok(());
+        };
         let message = format!("version {version} has no ordinary table \"{name}\"; maniac_tables lists the tables");
         Err(HistoryError::BadEventOption(message))
+    }
+
+    /// Like `table`, regardless of the selection.
+    pub fn describe(&self, table: &Arc<Table>) -> Option<Arc<EventTable>> {
+        (table.kind == TableKind::Ordinary).then(|| Arc::new(EventTable::new(&self.name, table, self.encoding)))
     }
 
     /// Returns the form of a table's events, or `None` if the table is not published.
@@ -81,11 +130,10 @@ impl Publication {
         if let Some(known) = self.tables.get(&table.name).filter(|known| Arc::ptr_eq(&known.definition, table)) {
             return Some(known.clone());
         }
-        let is_selected = |names: &Vec<String>| names.iter().any(|name| name.eq_ignore_ascii_case(&table.name));
-        if table.kind != TableKind::Ordinary || !self.selected.as_ref().is_none_or(is_selected) {
+        if !self.selection.includes(&table.name) {
             return None;
         }
-        let published = Arc::new(EventTable::new(&self.name, table));
+        let published = self.describe(table)?;
         self.tables.insert(table.name.clone(), published.clone());
         Some(published)
     }

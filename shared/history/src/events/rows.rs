@@ -1,24 +1,22 @@
-//! Reads whole rows: all those of a table, or those that a changeset names.
+//! Reads the whole rows that a changeset names.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use maniac_base::Value;
 use maniac_changeset::{self as changeset, ChangesetError, Item, Op, Reader, Record, Target};
-use maniac_sqlite_format::{Database, FormatError, Rows, Schema, Selection, WalkPosition};
+use maniac_sqlite_format::{Database, FormatError, Rows, Schema, Selection};
 use maniac_store::Snapshot;
 
 use super::cursor::RowCursor;
 use super::publication::Publication;
-use super::table::EventTable;
+use super::table::{EventTable, Image};
 use crate::HistoryError;
 use crate::pieces::Pieces;
 use crate::schemas::schema_failed;
 
 /// A reader yields after it has written this many bytes of rows.
-const CHUNK_BYTES: usize = 64 << 10;
-/// A scan releases the mapped pages after this many chunks.
-const CHUNKS_PER_RELEASE: usize = 512;
+pub const CHUNK_BYTES: usize = 64 << 10;
 
 /// A change to one table.
 pub struct Change {
@@ -31,63 +29,24 @@ pub enum ChangeKind {
     /// The members that `EventTable::defined` or `EventTable::dropped` returns.
     Schema(String),
     /// `op` is Debezium's code: `r`, `c`, `u`, `d`, or `t` for a truncation without rows.
-    Data { op: &'static str, key: String, before: Option<String>, after: Option<String> },
+    Data { op: &'static str, key: String, before: Option<Image>, after: Option<Image> },
 }
 
 /// Appends a data change, and returns the size of its rows in bytes.
-fn push(
+pub fn push(
     out: &mut VecDeque<Change>,
-    table: &Arc<EventTable>,
     op: &'static str,
     rowid: Option<i64>,
-    [before, after]: [Option<&[Value<'_>]>; 2],
-) -> usize {
-    let key = table.key_json(rowid, after.or(before).unwrap_or_default());
-    let [before, after] = [before, after].map(|row| row.map(|row| table.row_json(rowid, row)));
-    let bytes = before.iter().chain(&after).map(String::len).sum();
-    out.push_back(Change { table: table.clone(), kind: ChangeKind::Data { op, key, before, after } });
-    bytes
-}
-
-/// Reports each row of a table as read, created or deleted.
-pub struct TableScan {
-    snapshot: Arc<Snapshot>,
-    table: Arc<EventTable>,
-    op: &'static str,
-    position: Option<WalkPosition>,
-    chunks: usize,
-}
-
-impl TableScan {
-    pub fn new(snapshot: &Arc<Snapshot>, table: &Arc<EventTable>, op: &'static str) -> TableScan {
-        TableScan { snapshot: snapshot.clone(), table: table.clone(), op, position: None, chunks: 0 }
+    [before, after]: [Option<(&Arc<EventTable>, &[Value<'_>])>; 2],
+) -> Result<usize, HistoryError> {
+    let (table, keyed) = after.or(before).expect("a change has a row");
+    let [before, after] = [before, after].map(|side| side.map(|(table, row)| table.image(rowid, row)).transpose());
+    let (key, before, after) = (table.key_json(rowid, keyed), before?, after?);
+    let bytes = key.len() + before.iter().chain(&after).map(|image| image.json.len()).sum::<usize>();
+    if before != after {
+        out.push_back(Change { table: table.clone(), kind: ChangeKind::Data { op, key, before, after } });
     }
-
-    /// Appends some rows. Returns false once the table has no more.
-    pub fn read(&mut self, out: &mut VecDeque<Change>) -> Result<bool, HistoryError> {
-        self.chunks += 1;
-        if self.chunks.is_multiple_of(CHUNKS_PER_RELEASE) {
-            self.snapshot.release();
-        }
-        self.read_chunk(out).map_err(schema_failed(self.snapshot.version()))
-    }
-
-    fn read_chunk(&mut self, out: &mut VecDeque<Change>) -> Result<bool, FormatError> {
-        let Some(database) = Database::open(&*self.snapshot)? else { return Ok(false) };
-        let mut rows = Rows::new(&database, &self.table.definition, Selection::Changeset)?;
-        if let Some(position) = &self.position {
-            rows.resume(position)?;
-        }
-        let mut bytes = 0;
-        while bytes < CHUNK_BYTES {
-            let Some(row) = rows.next()? else { return Ok(false) };
-            let values: Vec<Value<'_>> = row.values().collect();
-            let sides = if self.op == "d" { [Some(&values[..]), None] } else { [None, Some(&values[..])] };
-            bytes += push(out, &self.table, self.op, self.table.needs_rowid(&values).then_some(row.rowid), sides);
-        }
-        self.position = rows.position();
-        Ok(true)
-    }
+    Ok(bytes)
 }
 
 /// Reports the rows of a changeset. An update has only the changed columns there, so the others are
@@ -173,10 +132,10 @@ impl ChangesetRows {
                             row[index] = after[index].clone();
                         }
                     }
-                    push(out, &section.table, "u", rowid, [Some(&row), Some(&after)])
+                    push(out, "u", rowid, [Some((&section.table, &row)), Some((&section.table, &after))])?
                 }
-                (Op::Insert, _) => push(out, &section.table, "c", rowid, [None, Some(&row)]),
-                _ => push(out, &section.table, "d", rowid, [Some(&row), None]),
+                (Op::Insert, _) => push(out, "c", rowid, [None, Some((&section.table, &row))])?,
+                _ => push(out, "d", rowid, [Some((&section.table, &row)), None])?,
             };
         }
         self.at = reader.offset();

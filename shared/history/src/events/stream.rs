@@ -5,16 +5,20 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_store::{Entry, Snapshot, StoreError};
 
-use super::changes::{Changes, State};
+use super::changes::Changes;
 use super::envelope::{Event, Step};
-use super::position::{Origin, Position, Progress, StepId};
+use super::position::{Origin, Position, StepId};
 use super::publication::Publication;
+use super::scan::State;
+use super::selection::TableSelection;
 use crate::difference::difference_in_pieces;
 use crate::pieces::Pieces;
 use crate::{Follower, HistoryError, Stream, schema_of};
 
 const PRUNED: &str = "the retention has pruned that part of the history";
 const DIVERGED: &str = "the store has been restored or has lost commits, and no longer has that version";
+const FOREIGN: &str = "the position is from another store or branch, or from an older release with other tables";
+const OTHER_ENCODING: &str = "the earlier events have another format or on_mismatch, which omitting the option keeps";
 
 /// When a consumer gets a snapshot. The names are those of Debezium's `snapshot.mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +69,8 @@ pub struct Events {
     step: Option<Step>,
     /// If present, it yields the transactions after `version`.
     follower: Option<Follower>,
+    /// The requested tables, while the consumer still has others.
+    next_selection: Option<TableSelection>,
     has_failed: bool,
 }
 
@@ -91,11 +97,16 @@ impl Events {
             version: Version(0),
             step: None,
             follower: None,
+            next_selection: None,
             has_failed: false,
         };
         let last = events.end.version();
-        if !matches!(start, Start::Position(_)) {
-            events.publication.check_selection(&*events.stream.schema(last)?, last)?;
+        let known = match &start {
+            Start::Position(position) => events.publication.selection_of(&position.step).unwrap_or_default(),
+            _ => TableSelection::default(),
+        };
+        if known != *events.publication.selection() {
+            events.publication.check_selection(&*events.stream.schema(last)?, last, &known)?;
         }
         match (start, mode) {
             (_, SnapshotMode::Always) => events.begin_snapshot(events.end.clone(), Origin::Replacement)?,
@@ -123,6 +134,9 @@ impl Events {
         match if is_pruned(&error) { self.lost(PRUNED) } else { error } {
             HistoryError::PositionLost { version, reason } if self.mode == SnapshotMode::WhenNeeded => {
                 tracing::warn!(version = version.0, reason, "events cannot continue; taking a new snapshot");
+                if let Some(requested) = self.next_selection.take() {
+                    self.publication.select(requested);
+                }
                 self.begin_snapshot(self.end.clone(), Origin::Replacement)
             }
             error => Err(error),
@@ -131,14 +145,18 @@ impl Events {
 
     /// Checks that the position belongs to this history, and skips the delivered events of its step.
     fn resume(&mut self, Position { step: id, progress }: Position) -> Result<(), HistoryError> {
-        if id.publication != self.publication.id {
-            return Err(self.lost("the position is from another store, branch or selection of tables"));
+        let selection = self.publication.selection_of(&id).ok_or_else(|| self.lost(FOREIGN))?;
+        if !self.publication.encoding.continues(id.encoding) {
+            return Err(self.lost(OTHER_ENCODING));
         }
-        if id.version > self.end.version() || self.has_diverged(id)? {
+        if selection != *self.publication.selection() {
+            self.next_selection = Some(self.publication.select(selection));
+        }
+        if id.version > self.end.version() || self.has_diverged(&id)? {
             return Err(self.lost(DIVERGED));
         }
-        let Some(progress @ Progress { origin, events, .. }) = progress else { return Ok(()) };
-        match origin {
+        let Some(progress) = progress else { return Ok(()) };
+        match progress.origin.clone() {
             Origin::Version(from) => {
                 self.version = from;
                 self.begin_transaction(self.snapshot(id.version)?)?;
@@ -146,7 +164,7 @@ impl Events {
             origin => self.begin_snapshot(self.snapshot(id.version)?, origin)?,
         }
         if let Some(step) = self.step.as_mut().filter(|_| self.version == id.version) {
-            while step.progress().events < events && step.next(&mut self.publication)?.is_some() {}
+            while step.progress().events < progress.events && step.next(&mut self.publication)?.is_some() {}
             if step.progress() == progress {
                 return Ok(());
             }
@@ -155,7 +173,7 @@ impl Events {
     }
 
     /// Returns true if the branch has another transaction at the step's version, or none.
-    fn has_diverged(&self, id: StepId) -> Result<bool, HistoryError> {
+    fn has_diverged(&self, id: &StepId) -> Result<bool, HistoryError> {
         match self.commit_time(id.version)? {
             Some(time_ms) => Ok(id.time_ms != 0 && time_ms != id.time_ms),
             None => Ok(self.snapshot(id.version)?.version() != id.version),
@@ -176,18 +194,30 @@ impl Events {
     }
 
     fn begin(&mut self, version: Version, time_ms: Option<i64>, origin: Origin, changes: Changes) {
-        let id = StepId { publication: self.publication.id, version, time_ms: time_ms.unwrap_or(0) };
+        let id = self.publication.step_id(version, time_ms.unwrap_or(0));
         let time_ms = time_ms.unwrap_or_else(|| self.end.store().now_ms());
-        self.step = Some(Step::new(&self.publication, id, time_ms, origin, changes));
+        self.step = Some(Step::new(&self.publication, &id, time_ms, origin, changes));
         self.version = version;
     }
 
     fn begin_snapshot(&mut self, snapshot: Arc<Snapshot>, origin: Origin) -> Result<(), HistoryError> {
         let (version, schema) = (snapshot.version(), schema_of(&snapshot)?);
-        let changes = Changes::of_snapshot(&mut self.publication, &State { snapshot, schema }, origin);
+        let state = State { snapshot, schema };
+        let changes = match &origin {
+            Origin::Selection { previous, has_rows } => {
+                Changes::of_selection(&self.publication, &state, previous, *has_rows)
+            }
+            origin => Changes::of_snapshot(&mut self.publication, &state, origin),
+        };
         self.follower = None;
         self.begin(version, self.commit_time(version)?, origin, changes);
         Ok(())
+    }
+
+    /// Changes the consumer's tables at the version that it has.
+    fn begin_selection(&mut self, requested: TableSelection) -> Result<(), HistoryError> {
+        let (previous, has_rows) = (self.publication.select(requested), self.mode != SnapshotMode::NoData);
+        self.begin_snapshot(self.snapshot(self.version)?, Origin::Selection { previous, has_rows })
     }
 
     /// Starts the next transaction. There is one up to `limit`.
@@ -246,10 +276,12 @@ impl Events {
             {
                 return Ok(Some(event));
             }
-            if self.version >= self.end.version() {
-                return Ok(None);
-            }
-            self.begin_transaction(self.end.clone()).or_else(|error| self.recover(error))?;
+            let begun = match self.next_selection.take() {
+                Some(requested) => self.begin_selection(requested),
+                None if self.version >= self.end.version() => return Ok(None),
+                None => self.begin_transaction(self.end.clone()),
+            };
+            begun.or_else(|error| self.recover(error))?;
         }
     }
 }

@@ -7,15 +7,21 @@ use maniac_changeset::ROWID_COLUMN;
 use maniac_diff::TableMatch;
 use maniac_sqlite_format::Table;
 
-use super::json::{push_integer, push_value, quoted};
+use super::column::{EventColumn, Form};
+use super::connect;
+use super::format::{Encoding, Format, OnMismatch};
+use super::json::{push_integer, quoted};
+use crate::{HistoryError, sql_literal};
 
-/// A column that is not generated.
+/// The member that keeps a key distinct from others whose columns are written alike.
+const STORED_KEY: &str = "_stored_";
+
+/// A row as an event has it.
 #[derive(PartialEq)]
-struct EventColumn {
-    /// The name as a JSON string.
-    name: String,
-    /// See `push_value`.
-    is_blob: bool,
+pub struct Image {
+    pub json: String,
+    /// Its type in Kafka Connect, if the format has schemas.
+    pub kind: Option<Arc<str>>,
 }
 
 /// A published table. Its rows are slices with a value for each column that is not generated.
@@ -29,6 +35,10 @@ pub struct EventTable {
     columns: Vec<EventColumn>,
     /// The JSON string that names the rowid. It differs from all column names.
     rowid: String,
+    encoding: Encoding,
+    /// The types in Kafka Connect of ordinary keys and rows, if the format has schemas.
+    key_kind: Option<String>,
+    pub row_kind: Option<Arc<str>>,
 }
 
 /// Returns a topic that Kafka and NATS accept. Distinct tables have distinct topics.
@@ -43,28 +53,35 @@ fn topic(prefix: &str, table: &str) -> String {
     topic
 }
 
-fn is_blob(declared_type: &str) -> bool {
-    declared_type.to_ascii_uppercase().contains("BLOB")
+/// Returns a JSON string that starts with `name` and differs from all column names.
+fn unused_name(table: &Table, name: &str) -> String {
+    let mut name = name.to_owned();
+    while table.columns.iter().any(|column| column.name.eq_ignore_ascii_case(&name)) {
+        name.push('_');
+    }
+    quoted(&name)
 }
 
 impl EventTable {
-    pub fn new(prefix: &str, table: &Arc<Table>) -> EventTable {
-        let columns = table
-            .changeset_columns()
-            .map(|(_, column)| EventColumn { name: quoted(&column.name), is_blob: is_blob(&column.declared_type) });
+    pub fn new(prefix: &str, table: &Arc<Table>, encoding: Encoding) -> EventTable {
+        let columns = table.changeset_columns().map(|(_, column)| EventColumn::new(column, encoding));
         let in_row = |column| table.changeset_columns().position(|(index, _)| index == column);
-        let mut rowid = ROWID_COLUMN.to_owned();
-        while table.columns.iter().any(|column| column.name.eq_ignore_ascii_case(&rowid)) {
-            rowid.push('_');
-        }
-        EventTable {
+        let mut new = EventTable {
             definition: table.clone(),
             topic: topic(prefix, &table.name),
             name: quoted(&table.name),
             key: table.key_columns().into_iter().filter_map(in_row).collect(),
             columns: columns.collect(),
-            rowid: quoted(&rowid),
+            rowid: unused_name(table, ROWID_COLUMN),
+            encoding,
+            key_kind: None,
+            row_kind: None,
+        };
+        if encoding.format == Format::Connect {
+            new.key_kind = Some(new.kind("Key", &new.fields(new.key.is_empty(), new.key.iter().copied(), &[])));
+            new.row_kind = Some(new.kind("Value", &new.fields(new.key.is_empty(), 0..new.width(), &[])).into());
         }
+        new
     }
 
     /// Returns the number of values in a row.
@@ -80,22 +97,77 @@ impl EventTable {
     /// Returns the message key. `rowid` is given if it identifies the row.
     pub fn key_json(&self, rowid: Option<i64>, row: &[Value<'_>]) -> String {
         let key = if rowid.is_some() { &[][..] } else { &self.key };
-        self.object(rowid, key.iter().copied(), row, 32)
+        let (mut json, texts) = self.object(rowid, key.iter().copied(), row, 32);
+        let is_canonical = texts.is_empty() && key.iter().all(|i| self.columns[*i].form.is_canonical(&row[*i]));
+        let stored = (!is_canonical).then(|| unused_name(&self.definition, STORED_KEY));
+        if let Some(name) = &stored {
+            let literals: Vec<_> = key.iter().map(|index| sql_literal(&row[*index])).collect();
+            json.pop();
+            json.extend([",", name, ":", &quoted(&literals.join(",")), "}"]);
+        }
+        match &self.key_kind {
+            None => json,
+            Some(kind) if is_canonical && key.len() == self.key.len() => connect::wrap(kind, &json),
+            Some(_) => {
+                let mut fields = self.fields(rowid.is_some(), key.iter().copied(), &texts);
+                fields.extend(stored.map(|name| connect::field(&name, connect::STRING, false)));
+                connect::wrap(&self.kind("Key", &fields), &json)
+            }
+        }
+    }
+
+    /// Returns the key of a truncation. A compacted Kafka topic refuses a message without a key.
+    pub fn empty_key(&self) -> String {
+        if self.key_kind.is_some() { connect::wrap(&self.kind("Key", &[]), "{}") } else { "{}".into() }
     }
 
     /// Returns a whole row. `rowid` is given if it identifies the row.
-    pub fn row_json(&self, rowid: Option<i64>, row: &[Value<'_>]) -> String {
-        self.object(rowid, 0..self.width(), row, 32 * (self.width() + 1))
+    ///
+    /// # Errors
+    /// `EventMismatch` if a value does not fit, and the policy is to stop.
+    pub fn image(&self, rowid: Option<i64>, row: &[Value<'_>]) -> Result<Image, HistoryError> {
+        let (json, texts) = self.object(rowid, 0..self.width(), row, 32 * (self.width() + 1));
+        if self.encoding.on_mismatch == OnMismatch::Error
+            && let Some((_, column)) = texts.first().and_then(|index| self.definition.changeset_columns().nth(*index))
+        {
+            let (table, declared) = (self.definition.name.clone(), column.declared_type.clone());
+            return Err(HistoryError::EventMismatch { table, column: column.name.clone(), declared });
+        }
+        let kind =
+            self.row_kind.as_ref().map(|kind| match texts.is_empty() && rowid.is_some() == self.key.is_empty() {
+                true => kind.clone(),
+                false => self.kind("Value", &self.fields(rowid.is_some(), 0..self.width(), &texts)).into(),
+            });
+        Ok(Image { json, kind })
     }
 
+    fn kind(&self, suffix: &str, fields: &[String]) -> String {
+        connect::structure(&format!("{}.{suffix}", self.topic), fields)
+    }
+
+    /// Returns the schemas of the members of an `object`. Kafka compares keys as bytes, so nothing
+    /// but a key column's name and form may affect them.
+    fn fields(&self, has_rowid: bool, indexes: impl Iterator<Item = usize>, texts: &[usize]) -> Vec<String> {
+        let field = |index: usize| {
+            let kind = match self.columns[index].form {
+                Form::Declared { kind, .. } if !texts.contains(&index) => connect::column(kind),
+                _ => connect::STRING.into(),
+            };
+            connect::field(&self.columns[index].name, &kind, has_rowid || !self.key.contains(&index))
+        };
+        let rowid = has_rowid.then(|| connect::field(&self.rowid, connect::INT64, false));
+        rowid.into_iter().chain(indexes.map(field)).collect()
+    }
+
+    /// Returns a JSON object, and the indexes of the values that are text because they do not fit.
     fn object(
         &self,
         rowid: Option<i64>,
         indexes: impl Iterator<Item = usize>,
         row: &[Value<'_>],
         capacity: usize,
-    ) -> String {
-        let mut out = String::with_capacity(capacity);
+    ) -> (String, Vec<usize>) {
+        let (mut out, mut texts) = (String::with_capacity(capacity), Vec::new());
         if let Some(rowid) = rowid {
             out.extend(["{", &self.rowid, ":"]);
             push_integer(&mut out, rowid);
@@ -105,19 +177,32 @@ impl EventTable {
             out.push(if out.is_empty() { '{' } else { ',' });
             out.push_str(&column.name);
             out.push(':');
-            push_value(&mut out, &row[index], column.is_blob);
+            if column.form.push(&mut out, &row[index]) {
+                continue;
+            } else if self.encoding.on_mismatch == OnMismatch::Null && !self.key.contains(&index) {
+                out.push_str("null");
+            } else {
+                Form::TEXT.push(&mut out, &row[index]);
+                texts.push(index);
+            }
         }
         out.push('}');
-        out
+        (out, texts)
     }
 
-    /// Returns true if the events that were written for `old` remain valid for this table: the
-    /// topic, the keys and the encoding of the remaining columns are the same.
+    /// Returns true if the rows of `old` must be sent again, because they have other members now.
+    /// A consumer of stored values converts its rows itself, from the schema event.
+    pub fn reshapes(&self, old: &EventTable) -> bool {
+        self.encoding.is_typed() && self.columns != old.columns
+    }
+
+    /// Returns true if this table can update the rows that were written for `old`.
     pub fn continues(&self, old: &EventTable, pair: &TableMatch) -> bool {
-        let same_encoding = self.definition.changeset_columns().all(|(index, column)| {
-            let before = pair.columns[index].map(|before| &old.definition.columns[before]);
-            before.is_none_or(|before| is_blob(&before.declared_type) == is_blob(&column.declared_type))
-        });
+        let same_encoding = self.encoding.is_typed()
+            || self.definition.changeset_columns().all(|(index, column)| {
+                let before = pair.columns[index].map(|before| &old.definition.columns[before]);
+                before.is_none_or(|before| Form::of(before, self.encoding) == Form::of(column, self.encoding))
+            });
         let same_key = self.key.iter().map(|i| &self.columns[*i]).eq(old.key.iter().map(|i| &old.columns[*i]));
         self.topic == old.topic && self.rowid == old.rowid && same_key && same_encoding
     }
@@ -140,7 +225,9 @@ impl EventTable {
         for (n, ((index, column), own)) in table.changeset_columns().zip(&self.columns).enumerate() {
             let previous = pair.and_then(|pair| Some(&pair.old.as_ref()?.columns[pair.columns[index]?].name));
             let mut default = String::new();
-            push_value(&mut default, &column.default_value(), own.is_blob);
+            if !own.form.push(&mut default, &column.default_value()) {
+                default.push_str("null");
+            }
             columns.push(format!(
                 r#"{{"name":{},"typeName":{},"position":{},"optional":{},"defaultValue":{default},"previousName":{}}}"#,
                 own.name,

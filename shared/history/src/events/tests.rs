@@ -10,7 +10,8 @@ use super::table::EventTable;
 fn table(name: &str, columns: &str) -> EventTable {
     let sql = Some(format!("CREATE TABLE \"{name}\"({columns})"));
     let row = SchemaRow { rowid: 1, kind: "table".into(), name: name.into(), table_name: name.into(), root: 2, sql };
-    EventTable::new("shop", &Arc::new(Table::from_row(&row, TableKind::Ordinary, Encoding::Utf8).unwrap()))
+    let stored = super::Encoding::default().with(Some("stored"), None).unwrap();
+    EventTable::new("shop", &Arc::new(Table::from_row(&row, TableKind::Ordinary, Encoding::Utf8).unwrap()), stored)
 }
 
 #[test]
@@ -34,12 +35,22 @@ fn distinct_values_stay_distinct() {
 
 #[test]
 fn positions_round_trip_and_partial_ones_are_refused() {
-    for progress in ["", ":6:2:99", ":s:1:0", ":r:1:0", ":n:1:18446744073709551615"] {
-        let text = format!("e1:00000000000000ab:7:1000{progress}");
+    for progress in ["", ":6:2:99", ":s:1:0", ":r:1:0", ":t:1:0", ":d0000000000ef:1:0", ":n:1:18446744073709551615"] {
+        let text = format!("e2:00000000000000ab-cn0000000000cd:7:1000{progress}");
         let Position { step, progress } = text.parse().unwrap();
         assert_eq!(progress.map_or(step.text(), |progress| progress.text(&step.text())), text);
     }
-    for text in ["7", "e2:ab:7:1", "e1:ab:7", "e1:xy:7:1", "e1:ab:-7:1", "e1:ab:7:1:s:1", "e1:ab:7:1:x:1:0"] {
+    for text in [
+        "7",
+        "e2:ab:7:1",
+        "e2:ab-xe:7:1",
+        "e2:ab-ce0:7:1",
+        "e1:ab:7",
+        "e1:xy:7:1",
+        "e1:ab:-7:1",
+        "e1:ab:7:1:s:1",
+        "e1:ab:7:1:x:1:0",
+    ] {
         assert!(text.parse::<Position>().is_err(), "{text}");
     }
 }

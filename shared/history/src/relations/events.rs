@@ -3,7 +3,7 @@
 use maniac_store::VersionRef;
 
 use super::{Field, Point, Relation, Rows, Type};
-use crate::events::{Event, Events, Position, Publication, SnapshotMode, Start};
+use crate::events::{Encoding, Event, Events, Position, Publication, SnapshotMode, Start};
 use crate::{HistoryError, Stream};
 
 /// The declaration of `maniac_events`.
@@ -34,16 +34,19 @@ pub struct EventsOf {
     pub tables: Option<String>,
     /// `initial`, which is the default, `when_needed`, `always` or `no_data`.
     pub snapshot: Option<String>,
+    /// `connect`, `payload` or `stored`. The default is that of the position, or else `payload`.
+    pub format: Option<String>,
+    /// `error`, `text` or `null`. The default is that of the position, or else `error`.
+    pub on_mismatch: Option<String>,
 }
 
 /// Returns the change events of a branch.
 ///
 /// # Errors
 /// `BadEventOption` or `NoSuchTable` for an invalid argument. `PositionLost` if the history after
-/// `from` is unavailable. The rows may also end with that error, or with `EventsDeferred`.
+/// `from` is unavailable. The rows may also end with that error, `EventsDeferred` or `EventMismatch`.
 pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
     let (store, branch) = stream.source();
-    let publication = Publication::new(store, branch, of.name, of.tables.as_deref())?;
     let mode = of.snapshot.as_deref().map_or(Ok(SnapshotMode::Initial), SnapshotMode::parse)?;
     let resolve = |point: Point| {
         let version = point.version(store, branch)?;
@@ -55,6 +58,9 @@ pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
         Some(Point::Text(text)) if Position::is_meant(&text) => Start::Position(text.parse()?),
         Some(point) => Start::Version(resolve(point)?),
     };
+    let earlier = if let Start::Position(position) = &start { position.step.encoding } else { Encoding::default() };
+    let encoding = earlier.with(of.format.as_deref(), of.on_mismatch.as_deref())?;
+    let publication = Publication::new(store, branch, of.name, of.tables.as_deref(), encoding)?;
     let row = |Event { version, op, topic, key, value, position }| {
         let (topic, key, position) = (Field::Text(topic), Field::Text(key), Field::Text(position));
         vec![Field::count(version.0), Field::text(op), topic, key, value.into(), position]

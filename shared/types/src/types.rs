@@ -4,7 +4,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::decimal::MAX_WIDTH;
-use crate::sql::SqlPart;
 use maniac_sqlite_format::Generated;
 
 /// The core geometry types of GeoPackage and SpatiaLite, without the prefix `MULTI`.
@@ -108,8 +107,6 @@ impl fmt::Display for ColumnType {
         }
     }
 }
-
-impl SqlPart for ColumnType {}
 
 /// Reads what `Display` wrote.
 impl FromStr for ColumnType {

@@ -1,7 +1,7 @@
 //! Numbers as the decimals that SQLite shows: integers with all their digits, reals with 15
 //! significant ones.
 
-use crate::source::BorrowedValue as Value;
+use maniac_base::Value;
 
 /// The number of significant digits with which SQLite prints a REAL.
 pub const DISPLAYED_DIGITS: usize = 15;

@@ -6,7 +6,7 @@
 //! modifier `auto`, to the millisecond.
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
-pub(super) const MICROS_PER_DAY: i64 = 86_400 * MICROS_PER_SECOND;
+pub const MICROS_PER_DAY: i64 = 86_400 * MICROS_PER_SECOND;
 const MS_PER_DAY: f64 = 86_400_000.0;
 /// 1970-01-01 00:00:00 in milliseconds of Julian day numbers.
 const UNIX_EPOCH_JULIAN_MS: f64 = 210_866_760_000_000.0;
@@ -14,10 +14,10 @@ const LAST_JULIAN_DAY: f64 = 5_373_484.5;
 /// The day number of 1970-01-01, where 0000-01-01 is day 1.
 const DAYS_TO_1970: i64 = 719_529;
 /// The first days of these years, in days since 1970-01-01.
-pub(super) const YEAR_1: i64 = -719_162;
+pub const YEAR_1: i64 = -719_162;
 const YEAR_1900: i64 = -25_567;
 const YEAR_2200: i64 = 84_006;
-pub(super) const YEAR_10000: i64 = 2_932_897;
+pub const YEAR_10000: i64 = 2_932_897;
 
 /// Parses a date into days since 1970-01-01.
 pub fn date(text: &str) -> Option<i64> {

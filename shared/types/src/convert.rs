@@ -7,8 +7,7 @@ use super::ColumnType;
 use super::decimal::{Decimal, MAX_WIDTH, plain_unscaled, unscaled_text};
 use super::json::is_json;
 use super::{jsonb, time};
-use crate::source::BorrowedValue as Value;
-use crate::sql::{Sql, literal, sql};
+use maniac_base::Value;
 
 /// A value in the physical representation of its column.
 #[derive(Clone, Debug, PartialEq)]
@@ -158,14 +157,6 @@ pub fn is_plain(value: &Value<'_>, column: ColumnType) -> bool {
         (ColumnType::Date, Value::Text(text)) => shown(time::date_text).as_deref() == Some(text),
         (ColumnType::Timestamp, Value::Text(text)) => shown(time::timestamp_text).as_deref() == Some(text),
         _ => column.is_injective(),
-    }
-}
-
-/// The value as an SQL literal of the column's type; `None` if it does not fit.
-pub fn typed_literal(value: &Value<'_>, column: ColumnType) -> Option<Sql> {
-    match value {
-        Value::Null => Some(Sql::new("NULL")),
-        value => Some(sql!("CAST({} AS {column})", literal(&cast_text(value, column)?))),
     }
 }
 
@@ -341,24 +332,5 @@ mod tests {
         let bits = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
         assert_eq!(fitted(&canonical, ColumnType::Uuid), Some(Cell::Wide(bits)));
         assert_eq!(fitted(&text("00112233-4455-6677-8899-AABBCCDDEEFg"), ColumnType::Uuid), None);
-    }
-
-    #[test]
-    fn literals_quote_what_they_hold() {
-        assert_eq!(typed_literal(&text("it's"), ColumnType::Varchar).unwrap(), "CAST('it''s' AS VARCHAR)");
-        assert_eq!(typed_literal(&Value::Integer(5), ColumnType::BigInt).unwrap(), "CAST('5' AS BIGINT)");
-        assert_eq!(typed_literal(&Value::Null, ColumnType::Date).unwrap(), "NULL");
-        assert_eq!(typed_literal(&Value::Real(0.1), ColumnType::Double).unwrap(), "CAST('0.1' AS DOUBLE)");
-        let decimal = ColumnType::Decimal { width: 6, scale: 2 };
-        assert_eq!(typed_literal(&Value::Real(1.25), decimal).unwrap(), "CAST('1.25' AS DECIMAL(6,2))");
-        assert_eq!(typed_literal(&Value::Blob(vec![1].into()), ColumnType::Blob).unwrap(), "CAST('\\x01' AS BLOB)");
-        let noon = typed_literal(&Value::Real(2_460_370.0), ColumnType::Timestamp);
-        assert_eq!(noon.unwrap(), "CAST('2024-02-29 12:00:00' AS TIMESTAMP)");
-        assert_eq!(typed_literal(&Value::Integer(0), ColumnType::Date), None);
-        assert_eq!(
-            typed_literal(&text("2024-03-01 00:15+02:00"), ColumnType::Timestamp).unwrap(),
-            "CAST('2024-02-29 22:15:00' AS TIMESTAMP)"
-        );
-        assert!(typed_literal(&text("x"), ColumnType::BigInt).is_none());
     }
 }

@@ -1,0 +1,101 @@
+//! Writes a column's values in its declared type, which is the one that a mirror gives it.
+
+use maniac_base::Value;
+use maniac_sqlite_format::{Affinity, Column};
+use maniac_types::ColumnType;
+use maniac_types::convert::{Cell, fit, is_plain};
+use maniac_types::decimal::{has_short_text, unscaled_text};
+
+use super::format::Encoding;
+use super::json::{push_integer, push_value, quoted};
+
+/// A column that is not generated. Equal columns write each value in the same way.
+#[derive(PartialEq)]
+pub struct EventColumn {
+    /// The name as a JSON string.
+    pub name: String,
+    pub form: Form,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Form {
+    /// See `push_value`.
+    Stored { is_blob: bool },
+    /// `holds_numbers` is false if SQLite converts the column's numbers to text.
+    Declared { kind: ColumnType, holds_numbers: bool },
+}
+
+impl Form {
+    /// The form that every value fits.
+    pub const TEXT: Form = Form::Declared { kind: ColumnType::Varchar, holds_numbers: true };
+
+    pub fn of(column: &Column, encoding: Encoding) -> Form {
+        let (declared, holds_numbers) = (&column.declared_type, column.affinity != Affinity::Text);
+        match encoding.is_typed() {
+            true => Form::Declared { kind: ColumnType::of_declared(declared), holds_numbers },
+            false => Form::Stored { is_blob: declared.to_ascii_uppercase().contains("BLOB") },
+        }
+    }
+
+    /// Appends a value. Returns false, and appends nothing, if it does not fit.
+    pub fn push(self, out: &mut String, value: &Value<'_>) -> bool {
+        match self {
+            Form::Stored { is_blob } => push_value(out, value, is_blob),
+            Form::Declared { kind, .. } => return fit(value, kind).is_some_and(|it| push_cell(out, it.cell(), kind)),
+        }
+        true
+    }
+
+    /// Returns true for at most one of the values that fit and are written alike.
+    pub fn is_canonical(self, value: &Value<'_>) -> bool {
+        let Form::Declared { kind, holds_numbers } = self else { return true };
+        match (kind, value) {
+            (ColumnType::Double, _) | (ColumnType::Varchar | ColumnType::Decimal { .. }, Value::Integer(_)) => true,
+            (ColumnType::Decimal { .. }, Value::Real(number)) => has_short_text(*number),
+            (ColumnType::Varchar, Value::Text(text)) if holds_numbers => {
+                str::from_utf8(text).is_ok_and(|text| text.parse::<i64>().is_err())
+            }
+            _ => is_plain(value, kind),
+        }
+    }
+}
+
+impl EventColumn {
+    pub fn new(column: &Column, encoding: Encoding) -> EventColumn {
+        EventColumn { name: quoted(&column.name), form: Form::of(column, encoding) }
+    }
+}
+
+fn push_cell(out: &mut String, cell: Cell<'_>, kind: ColumnType) -> bool {
+    match (cell, kind) {
+        (Cell::Null, _) => out.push_str("null"),
+        (Cell::Bool(value), _) => out.push_str(if value { "true" } else { "false" }),
+        (Cell::Integer(unscaled), ColumnType::Decimal { scale, .. }) => {
+            out.push_str(&unscaled_text(unscaled.into(), scale))
+        }
+        (Cell::Wide(unscaled), ColumnType::Decimal { scale, .. }) => out.push_str(&unscaled_text(unscaled, scale)),
+        (Cell::Integer(number), _) => push_integer(out, number),
+        (Cell::Wide(bits), ColumnType::Uuid) => {
+            let hex = format!("{bits:032x}");
+            out.extend([
+                "\"",
+                &hex[..8],
+                "-",
+                &hex[8..12],
+                "-",
+                &hex[12..16],
+                "-",
+                &hex[16..20],
+                "-",
+                &hex[20..],
+                "\"",
+            ]);
+        }
+        // JSON has no infinities.
+        (Cell::Double(number), _) if number.is_finite() => push_value(out, &Value::Real(number), false),
+        (Cell::Bytes(bytes), ColumnType::Blob) => push_value(out, &Value::Blob(bytes.into()), true),
+        (Cell::Bytes(text), _) => push_value(out, &Value::Text(text.into()), false),
+        _ => return false,
+    }
+    true
+}

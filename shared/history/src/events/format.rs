@@ -1,0 +1,73 @@
+//! The options that decide how rows are written.
+
+use crate::HistoryError;
+
+/// The form of keys and values. The discriminant is its letter in a position.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Format {
+    /// `Payload`, within Kafka Connect's `{schema, payload}`.
+    Connect = b'c',
+    /// Values have the declared types of their columns.
+    #[default]
+    Payload = b'p',
+    /// Values have their storage classes.
+    Stored = b's',
+}
+
+/// What becomes of a value that its declared type cannot hold. The discriminant is its letter in a
+/// position.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub enum OnMismatch {
+    #[default]
+    Error = b'e',
+    Text = b't',
+    Null = b'n',
+}
+
+const FORMATS: [(&str, Format); 3] =
+    [("connect", Format::Connect), ("payload", Format::Payload), ("stored", Format::Stored)];
+const POLICIES: [(&str, OnMismatch); 3] =
+    [("error", OnMismatch::Error), ("text", OnMismatch::Text), ("null", OnMismatch::Null)];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Encoding {
+    pub format: Format,
+    pub on_mismatch: OnMismatch,
+}
+
+fn choose<T: Copy>(option: &str, text: &str, choices: [(&str, T); 3]) -> Result<T, HistoryError> {
+    let [first, second, third] = choices.map(|(name, _)| name);
+    let invalid = || format!("{option} must be '{first}', '{second}' or '{third}'; got '{text}'");
+    let found = choices.iter().find(|(name, _)| *name == text);
+    found.map(|(_, choice)| *choice).ok_or_else(|| HistoryError::BadEventOption(invalid()))
+}
+
+impl Encoding {
+    /// Replaces the options that are given.
+    pub fn with(self, format: Option<&str>, on_mismatch: Option<&str>) -> Result<Encoding, HistoryError> {
+        Ok(Encoding {
+            format: format.map_or(Ok(self.format), |text| choose("format", text, FORMATS))?,
+            on_mismatch: on_mismatch.map_or(Ok(self.on_mismatch), |text| choose("on_mismatch", text, POLICIES))?,
+        })
+    }
+
+    pub fn is_typed(self) -> bool {
+        self.format != Format::Stored
+    }
+
+    /// Returns true if each row that `earlier` has written is the same message in this encoding.
+    pub fn continues(self, earlier: Encoding) -> bool {
+        self.format == earlier.format && [self.on_mismatch, OnMismatch::Error].contains(&earlier.on_mismatch)
+    }
+
+    pub fn letters(self) -> String {
+        [self.format as u8, self.on_mismatch as u8].into_iter().map(char::from).collect()
+    }
+
+    pub fn of_letters(letters: &str) -> Option<Encoding> {
+        let with = |(_, format)| POLICIES.map(|(_, on_mismatch)| Encoding { format, on_mismatch });
+        FORMATS.into_iter().flat_map(with).find(|encoding| encoding.letters() == letters)
+    }
+}

@@ -1,0 +1,98 @@
+//! Reports all rows of a table.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use maniac_base::Value;
+use maniac_sqlite_format::{Database, FormatError, Rows, Schema, Selection, WalkPosition};
+use maniac_store::Snapshot;
+
+use super::cursor::RowCursor;
+use super::rows::{CHUNK_BYTES, Change, push};
+use super::table::EventTable;
+use crate::HistoryError;
+use crate::schemas::schema_failed;
+
+/// A scan releases the mapped pages after this many chunks.
+const CHUNKS_PER_RELEASE: usize = 512;
+
+/// A version of the database.
+#[derive(Clone)]
+pub struct State {
+    pub snapshot: Arc<Snapshot>,
+    pub schema: Arc<Schema>,
+}
+
+/// Reports each row of a table as read, created or deleted.
+pub struct TableScan {
+    state: State,
+    table: Arc<EventTable>,
+    op: &'static str,
+    /// The table on the other side of a change of its columns.
+    counterpart: Option<(State, Arc<EventTable>)>,
+    position: Option<WalkPosition>,
+    chunks: usize,
+}
+
+impl TableScan {
+    pub fn new(state: &State, table: &Arc<EventTable>, op: &'static str) -> TableScan {
+        TableScan { state: state.clone(), table: table.clone(), op, counterpart: None, position: None, chunks: 0 }
+    }
+
+    /// Excepts the rows that are also in a table with the same key. A scan that deletes skips
+    /// them, and one that creates reports them as updated.
+    pub fn except(self, state: &State, table: &Arc<EventTable>) -> TableScan {
+        TableScan { counterpart: Some((state.clone(), table.clone())), ..self }
+    }
+
+    /// Appends some rows. Returns false once the table has no more.
+    pub fn read(&mut self, out: &mut VecDeque<Change>) -> Result<bool, HistoryError> {
+        let (snapshot, table) = (&*self.state.snapshot, &self.table);
+        self.chunks += 1;
+        if self.chunks.is_multiple_of(CHUNKS_PER_RELEASE) {
+            snapshot.release();
+            self.counterpart.iter().for_each(|(state, _)| state.snapshot.release());
+        }
+        let failed = |error| schema_failed(snapshot.version())(error);
+        let Some(database) = Database::open(snapshot).map_err(failed)? else { return Ok(false) };
+        let mut rows = Rows::new(&database, &table.definition, Selection::Changeset).map_err(failed)?;
+        if let Some(position) = &self.position {
+            rows.resume(position).map_err(failed)?;
+        }
+        let (mut bytes, mut cursors) = (0, None);
+        if let Some((state, other)) = &self.counterpart {
+            let own = RowCursor::open(snapshot, table).map_err(failed)?;
+            cursors = own.zip(RowCursor::open(&state.snapshot, other).map_err(failed)?);
+        }
+        while bytes < CHUNK_BYTES {
+            let Some(row) = rows.next().map_err(failed)? else { return Ok(false) };
+            let values: Vec<Value<'_>> = row.values().collect();
+            let (rowid, own) = (table.needs_rowid(&values).then_some(row.rowid), Some((table, &values[..])));
+            let found = cursors.as_mut().map_or(Ok(None), |cursors| self.find(cursors, rowid, &values));
+            bytes += match (self.op, found.map_err(failed)?.zip(self.counterpart.as_ref())) {
+                ("d", Some(_)) => size_of_val(&values[..]),
+                ("d", None) => push(out, "d", rowid, [own, None])?,
+                (_, Some((before, (_, old)))) => push(out, "u", rowid, [Some((old, &before)), own])?,
+                (op, None) => push(out, op, rowid, [None, own])?,
+            };
+        }
+        self.position = rows.position();
+        Ok(true)
+    }
+
+    /// Returns the counterpart's row with the same key. A seek can miss a row, so it must succeed
+    /// in both tables. Then the scans of the two tables agree on the rows that they share.
+    fn find<'c>(
+        &self,
+        (own, theirs): &'c mut (RowCursor<'_>, RowCursor<'_>),
+        rowid: Option<i64>,
+        row: &[Value<'_>],
+    ) -> Result<Option<Vec<Value<'c>>>, FormatError> {
+        let (Some((state, other)), Some(_)) = (&self.counterpart, own.seek(&self.state.schema, rowid, row)?) else {
+            return Ok(None);
+        };
+        let mut keyed = vec![Value::Null; other.width()];
+        other.key.iter().zip(&self.table.key).for_each(|(to, from)| keyed[*to] = row[*from].clone());
+        Ok(theirs.seek(&state.schema, rowid, &keyed)?.filter(|found| other.needs_rowid(found) == rowid.is_some()))
+    }
+}

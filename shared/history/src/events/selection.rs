@@ -1,0 +1,40 @@
+//! The set of published tables, in the form that a position holds.
+
+use std::collections::BTreeSet;
+
+use maniac_base::checksum;
+
+/// The hexadecimal digits of a name's hash.
+const DIGITS: usize = 12;
+
+/// The hashes of the selected names. The empty set selects all tables.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TableSelection(BTreeSet<u64>);
+
+fn hash(name: &str) -> u64 {
+    checksum(name.to_ascii_lowercase().as_bytes()) % (1 << (4 * DIGITS))
+}
+
+impl TableSelection {
+    pub fn of(names: &[String]) -> TableSelection {
+        TableSelection(names.iter().map(|name| hash(name)).collect())
+    }
+
+    /// Returns true if the table is selected by its name.
+    pub fn names(&self, table: &str) -> bool {
+        self.0.contains(&hash(table))
+    }
+
+    pub fn includes(&self, table: &str) -> bool {
+        self.0.is_empty() || self.names(table)
+    }
+
+    pub fn text(&self) -> String {
+        self.0.iter().map(|hash| format!("{hash:0DIGITS$x}")).collect()
+    }
+
+    pub fn parse(text: &str) -> Option<TableSelection> {
+        let hash = |start| u64::from_str_radix(text.get(start..start + DIGITS)?, 16).ok();
+        (0..text.len()).step_by(DIGITS).map(hash).collect::<Option<_>>().map(TableSelection)
+    }
+}

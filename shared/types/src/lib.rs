@@ -1,0 +1,11 @@
+//! The types that declarations stand for, and the conversion of SQLite's values to them. Mirrors
+//! and change events share both. See `docs/types.md`.
+
+pub mod convert;
+pub mod decimal;
+mod json;
+mod jsonb;
+pub mod time;
+mod types;
+
+pub use types::ColumnType;

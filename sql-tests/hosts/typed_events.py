@@ -1,0 +1,172 @@
+"""Change events with declared types, for consumers that read nothing but a table's topic."""
+
+import base64
+import collections
+import contextlib
+import ctypes
+import json
+import pathlib
+
+from event_consumer import File, Kafka, MockProxy, of_lines, of_sql, tables_of
+from events import SEED, SHOP, STEPS, History, assert_rebuilt, filled, head, shop
+from following import ROOT, fails, maniac, run_case
+
+UUID = "00112233-4455-6677-8899-aabbccddeeff"
+#: A declaration and a value, with the JSON, the type and the logical type that consumers need.
+NEEDS = [
+    ("BOOLEAN", "TRUE", "true", "boolean", None),
+    ("INT", "-9223372036854775808", "-9223372036854775808", "int64", None),
+    ("NUMERIC", "2", "2.0", "double", None),
+    ("DECIMAL(6,2)", "0.1 + 0.2", "0.30", "bytes", "org.apache.kafka.connect.data.Decimal"),
+    ("DECIMAL(30,1)", "-9007199254740993", "-9007199254740993.0", "bytes", "org.apache.kafka.connect.data.Decimal"),
+    ("", "7", '"7"', "string", None),
+    ("VARBINARY(8)", "x'00ff'", '"AP8="', "bytes", None),
+    ("JSON", "CAST('[1, 2]' AS BLOB)", '"[1, 2]"', "string", "io.debezium.data.Json"),
+    ("JSONB", "x'2b1331'", '"[1]"', "string", "io.debezium.data.Json"),
+    ("UUID", f"x'{UUID.replace('-', '')}'", f'"{UUID}"', "string", "io.debezium.data.Uuid"),
+    ("DATE", "'1969-12-31'", "-1", "int32", "io.debezium.time.Date"),
+    ("TIME", "'00:00:01.5'", "1500000", "int64", "io.debezium.time.MicroTime"),
+    ("DATETIME", "'1970-01-01T02:00:01+02:00'", "1000000", "int64", "io.debezium.time.MicroTimestamp"),
+]
+
+
+def check(schema, value):
+    """Checks that Connect's converter would neither refuse nor coerce a value."""
+    kind = schema["type"]
+    if value is None:
+        assert schema["optional"] and "default" not in schema, schema
+    elif kind == "struct":
+        assert [field["field"] for field in schema["fields"]] == [name for name in value if name != "defaultValue"]
+        for field in schema["fields"]:
+            check(field, value[field["field"]])
+    elif kind == "array":
+        for item in value:
+            check(schema["items"], item)
+    elif "parameters" in schema:
+        assert type(value) in (int, float)
+    elif kind == "bytes":
+        base64.b64decode(value, validate=True)
+    else:
+        assert type(value) is {"boolean": bool, "int32": int, "int64": int, "double": float, "string": str}[kind], schema
+
+
+def payload(message):
+    assert list(message) == ["schema", "payload"]
+    check(message["schema"], message["payload"])
+    return message["payload"]
+
+
+def rebuild(events, rows):
+    """Applies events to rows by table and key. Each `before` must be the last `after` of its key."""
+    for topic, key, value, _ in events:
+        payload(key)
+        if value and "op" in (change := payload(value)):
+            assert value["schema"]["name"] == f"{topic}.Envelope"
+            place = change["source"]["table"], json.dumps(key)
+            assert rows.pop(place, "null") == json.dumps(change["before"]), (SEED, change)
+            if change["after"]:
+                rows[place] = json.dumps(change["after"])
+    return rows
+
+
+def publish(*options):
+    """Returns the table, the operation and the new row of each data event that is added to the file."""
+    earlier = len(File().read("shop"))
+    maniac("publish", SHOP, File.url, "--once", *options)
+    events = File().read("shop")
+    rebuild(events, {})
+    changes = [event.value["payload"] for event in events[earlier:] if event.value]
+    return [(change["source"]["table"], change["op"], change["after"]) for change in changes if "op" in change]
+
+
+def declared_types():
+    db = shop()
+    for number, (declared, literal, text, kind, name) in enumerate(NEEDS):
+        db.executescript(f"CREATE TABLE t{number}(v {declared}); INSERT INTO t{number} VALUES ({literal})")
+        query = f"SELECT value FROM maniac_events({head(db) - 1}) WHERE op = 'c'"
+        [(bare,)], [(wrapped,)] = db.execute(query), db.execute(f"{query} AND format = 'connect'")
+        assert f'"v":{text}}}' in bare and payload(json.loads(wrapped)) == json.loads(bare), bare
+        field = json.loads(wrapped)["schema"]["fields"][1]["fields"][1]
+        assert (field["type"], field.get("name")) == (kind, name), field
+
+
+def mismatches():
+    db = shop()
+    db.executescript("CREATE TABLE t(id INTEGER PRIMARY KEY, paid BOOLEAN NOT NULL, x REAL); INSERT INTO t VALUES (1, 1, 0)")
+    publish()
+    db.execute("UPDATE t SET paid = 2, x = 9e999")
+    assert "t.paid that does not fit the type BOOLEAN" in maniac("publish", SHOP, File.url, code=1)
+    assert of_sql(db, format="payload", on_mismatch="text")[2].value["after"] == {"id": 1, "paid": "2", "x": "Inf"}
+    assert publish("--on-mismatch", "null") == [("t", "u", {"id": 1, "paid": None, "x": None})]
+    assert "another format or on_mismatch" in maniac("publish", SHOP, File.url, "--on-mismatch", "text", code=4)
+    db.execute("UPDATE t SET paid = 0")
+    assert publish() == [("t", "u", {"id": 1, "paid": False, "x": None})]
+    db.executescript("""CREATE TABLE k(a, b DATETIME, PRIMARY KEY (a, b));
+        INSERT INTO k VALUES (1, '2024-01-01 00:00:00'), ('1', '2024-01-01 00:00:00'), (1, '2024-01-01'), (1, 'a'), (1, x'61')""")
+    assert len(publish()) == 5
+    assert sum("_stored_" in event.key["payload"] for event in File().read("shop")) == 4
+    fails(lambda: of_sql(db, format="avro"), "format must be")
+
+
+def other_tables_are_undisturbed():
+    db = filled(1)
+    db.executescript("CREATE TABLE u(id TEXT PRIMARY KEY); INSERT INTO u VALUES ('a')")
+    publish("--table", "t")
+    assert publish("--table", "t", "--table", "U") == [("u", "r", {"id": "a"})]
+    assert publish() == []
+    db.execute("ALTER TABLE u ADD n INT DEFAULT 5")
+    assert publish() == [("u", "u", {"id": "a", "n": 5})]
+    assert 'no ordinary table "typo"' in maniac("publish", SHOP, File.url, "--table", "typo", code=1)
+    assert publish("--table", "u") == [("t", "d", None)]
+    assert publish() == [("t", "r", {"id": 1, "v": "row 1"})]
+
+
+def older_position():
+    db, path = filled(), pathlib.Path(File.url)
+    lines = maniac("publish", SHOP, "-", "--once", "--format", "stored").splitlines(keepends=True)
+    path.write_text("".join(lines[:3]).replace('"e2:', '"e1:').replace("-se:", ":"))
+    db.executescript("UPDATE t SET v = x'00'; ALTER TABLE t ADD paid BOOLEAN DEFAULT 1; DELETE FROM t WHERE id = 1")
+    assert "another format" in maniac("publish", SHOP, path, "--format", "connect", code=4)
+    for mode in "initial", "when_needed", "always":
+        maniac("publish", SHOP, path, "--once", "--snapshot", mode)
+        assert assert_rebuilt(File().read("shop"), db).seen["snapshot"] == 1 + (mode == "always")
+    maniac("publish", SHOP, path, "--once", "--snapshot", "when_needed", "--format", "connect")
+    assert payload(File().read("shop")[-2].value)["after"]["paid"] is True
+
+
+def random_topics():
+    """The consumer stops at any event, and may come back with another selection."""
+    history, rows, position, tables = History(SEED), {}, None, None
+    db, dice = history.db, history.random
+    read = lambda start: of_sql(db, start, tables=tables and json.dumps(tables), format="connect", on_mismatch="text")
+    for step in reversed(range(STEPS)):
+        history.step()
+        actual = tables_of(db)
+        if dice.random() < 0.15 or not set(tables or []) <= set(actual):
+            tables = dice.choice([None, dice.sample(sorted(actual), len(actual) // 2) or None])
+        events = read(position)
+        events = events[: dice.randint(0, len(events))] if step % 4 else events
+        position = events[-1].position if events else position
+        rebuild(events, rows)
+        if step % 8 == 0:
+            assert rows == rebuild(read(None), {}), f"seed {SEED}: version {head(db)} differs from its snapshot"
+            counts = collections.Counter({name: actual[name][1].total() for name in tables or actual})
+            assert collections.Counter(table for table, _ in rows) == counts
+
+
+def kafka_retries_first_request():
+    list_offsets, not_leader = 2, 6
+    library = ctypes.CDLL(next(ROOT.glob(".venv/hosts/events/confluent_kafka.libs/librdkafka*")))
+    library.rd_kafka_new.restype = library.rd_kafka_mock_cluster_new.restype = ctypes.c_void_p
+    library.rd_kafka_mock_cluster_bootstraps.restype = ctypes.c_char_p
+    client = ctypes.c_void_p(library.rd_kafka_new(0, None, None, 0))
+    cluster, sink = ctypes.c_void_p(library.rd_kafka_mock_cluster_new(client, 1)), Kafka()
+    port = int(library.rd_kafka_mock_cluster_bootstraps(cluster).split(b":")[1])
+    sink.servers, sink.is_mock = f"127.0.0.1:{MockProxy(port).port}", True
+    library.rd_kafka_mock_push_request_errors_array(cluster, list_offsets, ctypes.c_size_t(1), (ctypes.c_int * 1)(not_leader))
+    with contextlib.closing(filled()):
+        maniac("publish", SHOP, f"kafka://{sink.servers}", "--once")
+        assert sink.read("shop") == of_lines(maniac("publish", SHOP, "-", "--once"))
+
+
+run_case(globals())
