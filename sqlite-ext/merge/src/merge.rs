@@ -75,6 +75,10 @@ impl Source<'_> {
 pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) -> Result<Merged> {
     let (source, ours) = (Source::Branch(source), branch.vfs.snapshot(db)?);
     let (bases, theirs) = source.resolve(&ours)?;
+    // A source without new commits merges even if a schema is unreadable.
+    if bases.is_up_to_date && bases.newest.version() == theirs.version() {
+        return Ok(Merged { ancestor: theirs.version(), source: theirs.version(), ..Merged::default() });
+    }
     maniac_connection::check_is_plain(&theirs)?;
     fast_forward(db, branch, &bases, &ours, &theirs, options)?
         .map_or_else(|| merge_rows(db, branch, source, options), Ok)

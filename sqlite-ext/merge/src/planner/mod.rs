@@ -130,10 +130,19 @@ fn plan_from(
     base: &Snapshot,
     ours: &Snapshot,
     theirs: &Snapshot,
-    MergeOptions { policy, renames, theirs_first, has_their_order, renumber, rules, may_repeat, is_upgraded, scope }: MergeOptions<
-        '_,
-    >,
+    options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
+    let MergeOptions {
+        policy,
+        renames,
+        theirs_first,
+        has_their_order,
+        renumber,
+        rules,
+        may_repeat,
+        is_upgraded,
+        scope,
+    } = options;
     let changes = if scope.is_some() { scan::recent_changes } else { scan::changes };
     let (mut their_changes, mut has_schema_changes) = changes(base, theirs)?;
     let mut plan = MergePlan { by_hidden_rowid: their_changes.sibling(), ..MergePlan::default() };
