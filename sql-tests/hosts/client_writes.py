@@ -10,7 +10,7 @@ NUMBERS = "(WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT
 
 
 def large_tables_and_views():
-    os.environ.update(MANIAC_LOG="info", MANIAC_LOG_FILE="log")
+    os.environ.update(MANIAC_COMPARE_AT_ATTACH="on", MANIAC_LOG="info", MANIAC_LOG_FILE="log")
     table = "CREATE TABLE {0}(id INTEGER PRIMARY KEY, n INT); INSERT INTO {0} SELECT i, 1 FROM " + NUMBERS + ";"
     maniac("sql", "shop.maniac", "--create", table.format("a") + table.format("b"))
     run = duckdb("CALL maniac_attach('shop.maniac'); CALL maniac_view('shop', 'few', 'FROM b WHERE id < 4')", "olap.db")

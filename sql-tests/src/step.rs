@@ -8,6 +8,9 @@ use crate::session::{Failure, Kind, Session};
 use crate::tools::Tools;
 use crate::value::{Dialect, Value};
 
+/// After a kill, the repairs of an attach would hide a lost or repeated commit.
+const COMPARE_AT_ATTACH: &str = "MANIAC_COMPARE_AT_ATTACH";
+
 /// The sessions of one running file.
 pub(crate) struct Sessions {
     pub tools: Tools,
@@ -15,6 +18,7 @@ pub(crate) struct Sessions {
     by_name: BTreeMap<String, Session>,
     /// See `Config::stock`.
     stock: bool,
+    has_killed: bool,
     /// Set when a process was lost or a step makes no sense: the file has failed, whatever its
     /// record expected.
     pub fatal: Option<String>,
@@ -22,7 +26,7 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     pub fn new(tools: Tools, directory: PathBuf, stock: bool) -> Self {
-        Self { tools, directory, by_name: BTreeMap::new(), stock, fatal: None }
+        Self { tools, directory, by_name: BTreeMap::new(), stock, has_killed: false, fatal: None }
     }
 
     /// Runs a statement or a step on the session of that name, made when it is first named.
@@ -55,7 +59,11 @@ impl Sessions {
                     session.run("PRAGMA journal_mode = wal")?;
                 }
             }
-            ("kill", "") => session.kill()?,
+            ("kill", "") => {
+                session.kill()?;
+                self.has_killed = true;
+                self.by_name.values_mut().for_each(|session| session.set_variable(COMPARE_AT_ATTACH, "off"));
+            }
             ("exit", "") => session.exit()?,
             ("send", sql) if !sql.is_empty() => session.send(sql)?,
             ("receive", "") => return session.receive(),
@@ -97,7 +105,9 @@ impl Sessions {
                 ))
             })?;
             let kind = if self.stock && kind == Kind::Sqlite { Kind::PlainSqlite } else { kind };
-            self.by_name.insert(name.into(), Session::new(kind, &self.tools, &self.directory));
+            let mut session = Session::new(kind, &self.tools, &self.directory);
+            session.set_variable(COMPARE_AT_ATTACH, if self.has_killed { "off" } else { "on" });
+            self.by_name.insert(name.into(), session);
         }
         Ok(self.by_name.get_mut(name).expect("it was just made"))
     }

@@ -47,6 +47,9 @@ pub struct Audit {
 impl Audit {
     /// Audits a resumed mirror whose tables have these `sizes`, as far as that is cheap.
     pub fn begin(applier: &mut Applier, sizes: &[LoadedTable]) -> Result<Audit> {
+        if std::env::var_os("MANIAC_COMPARE_AT_ATTACH").is_some_and(|value| value == "off") {
+            return Ok(Audit::default());
+        }
         let connection @ Connection { session, target, branch, .. } = applier.connection();
         let is_in_bucket = branch.directory.is_none() && !branch.location.starts_with("maniac://");
         let written = target.lake.then(|| lake_writes::by_clients(connection)).transpose()?;
