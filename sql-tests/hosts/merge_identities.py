@@ -180,14 +180,15 @@ def conflicting_bases():
 
 def migrated_bases():
     """The features change the schema, and write more than a draft keeps in memory."""
-    main, staging, one, two = branches("CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 1), (2, 2)", "staging", "one", "two")
+    main, staging, one, two = branches("CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)", "staging", "one", "two")
     one.executescript(f"ALTER TABLE t ADD b; CREATE TABLE large(id INTEGER PRIMARY KEY, v); INSERT INTO large SELECT NULL, zeroblob(3000) FROM {numbers(2000)}")
     two.executescript("ALTER TABLE t ADD c; CREATE INDEX by_c ON t(c)")
     main.executescript("SELECT maniac_merge('one'); SELECT maniac_merge('two'); DROP INDEX by_c; DELETE FROM large WHERE id > 5; UPDATE t SET b = 'b' WHERE id = 1")
-    staging.executescript("SELECT maniac_merge('two'); SELECT maniac_merge('one'); UPDATE t SET c = 'c'")
+    # The last row stays unchanged, which shows without a log that no id was reused.
+    staging.executescript("SELECT maniac_merge('two'); SELECT maniac_merge('one'); UPDATE t SET c = 'c' WHERE id < 3")
     main.executescript("SELECT maniac_branch_drop('one'); SELECT maniac_branch_drop('two'); SELECT maniac_retain(0); SELECT maniac_gc()")
     call(staging, "merge", "main")
-    assert rows(staging, "SELECT a, b, c FROM t") == [(1, "b", "c"), (2, None, "c")]
+    assert rows(staging, "SELECT a, b, c FROM t") == [(1, "b", "c"), (2, None, "c"), (3, None, None)]
     assert rows(staging, "SELECT count(*), (SELECT count(*) FROM sqlite_schema) FROM large") == [(5, 2)]
 
 
