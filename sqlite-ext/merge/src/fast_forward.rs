@@ -40,7 +40,7 @@ pub fn fast_forward(
     // A row merge keeps the rows of local tables, and reports the rules that do not fit.
     let [here, there] = [Rules::read(ours)?, Rules::read(theirs)?];
     if here.iter().chain(there.iter()).any(|(.., rule)| *rule == Rule::Local)
-        || there.misfits(&*schema_of(theirs)?).count() > 0
+        || there.mismatches(&*schema_of(theirs)?).count() > 0
     {
         return Ok(None);
     }

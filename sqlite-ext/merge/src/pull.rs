@@ -82,7 +82,7 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
         head = main.head()?;
     }
     // A local table that was renamed would be published.
-    if let Some(((table, column, _), reason)) = Rules::read(&head)?.misfits(&*schema_of(&head)?).next() {
+    if let Some(((table, column, _), reason)) = Rules::read(&head)?.mismatches(&*schema_of(&head)?).next() {
         return Err(bad_rule(table, column, reason));
     }
     let earlier = if tracking.commits() > 0 { milestones(&tracking.snapshot, &head)? } else { Vec::new() };

@@ -225,7 +225,7 @@ impl Rules {
     }
 
     /// Returns the rules that do not fit a schema, as [`Rules::iter`] does, each with the reason.
-    pub fn misfits(&self, schema: &Schema) -> impl Iterator<Item = ((&str, &str, &Rule), String)> {
+    pub fn mismatches(&self, schema: &Schema) -> impl Iterator<Item = ((&str, &str, &Rule), String)> {
         self.iter().filter_map(|entry @ (table, column, rule)| {
             let reason = match schema.table(table) {
                 None => Some(format!("there is no table {table}")),

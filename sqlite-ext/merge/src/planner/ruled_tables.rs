@@ -94,7 +94,7 @@ pub fn check_rules(plan: &mut MergePlan, ours: &Snapshot, policy: Policy) -> Res
     if plan.schema_conflicts.iter().any(Conflict::is_unresolved) {
         return Ok(());
     }
-    for (rule @ (table, column, _), reason) in plan.rules.misfits(&plan.tables) {
+    for (rule @ (table, column, _), reason) in plan.rules.mismatches(&plan.tables) {
         if Rules::read(ours)?.iter().any(|own| own == rule) {
             return Err(bad_rule(table, column, reason));
         }

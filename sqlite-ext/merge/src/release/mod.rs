@@ -160,7 +160,7 @@ pub fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Snapshot,
                 return Ok(Vec::new());
             }
         }
-        if earlier.misfits(&schema).any(|((table, ..), _)| earlier.is_local(table)) {
+        if earlier.mismatches(&schema).any(|((table, ..), _)| earlier.is_local(table)) {
             return Ok(Vec::new());
         }
     }
