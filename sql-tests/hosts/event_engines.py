@@ -32,12 +32,13 @@ COLUMNS = {
     "due": Column("DATE", "INT", int, "unixepoch(due) / 86400", ["'2024-02-29'", "'1960-01-01'"]),
     "opens": Column("TIME", "BIGINT", int, "unixepoch(opens) % 86400 * 1000000", ["'12:34:56'"]),
     "made": Column("DATETIME", "BIGINT", int, "unixepoch(made, 'auto') * 1000000", ["'2024-02-29T12:00+02:00'", "1700000000"]),
+    "seen": Column("DATETIME", "BIGINT", int, "seen * 1000", ["1709210096500", "-315619200000"]),
     "seats": Column("INT DEFAULT 5", "BIGINT", int, "seats", ["1", "2"]),
 }
 
 
 def publish_history(url, has_nulls=True):
-    """Returns the final rows of `t`. On the way, its columns change, and it leaves the selection."""
+    """Returns the final rows of `t`. On the way, it is altered, deselected and sent again."""
     dice, db, names = random.Random(SEED), shop(), list(COLUMNS)[:-1]
     db.create_function("base64", 1, lambda blob: None if blob is None else base64.b64encode(blob).decode())
     db.executescript(f"""CREATE TABLE t({", ".join(f"{name} {COLUMNS[name].declared}" for name in names)}, old DEFAULT 1);
@@ -48,7 +49,7 @@ def publish_history(url, has_nulls=True):
         ("", []),
         ("ALTER TABLE t RENAME old TO older", ["--table", "outbox"]),
         ("ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME TO t", []),
-        (f"ALTER TABLE t ADD seats {COLUMNS['seats'].declared}", []),
+        (f"ALTER TABLE t ADD seats {COLUMNS['seats'].declared}", ["--snapshot", "always"]),
         ("ALTER TABLE t DROP older; VACUUM", []),
     ]:
         db.executescript(script)

@@ -148,6 +148,24 @@ def torn_file():
         assert "another publisher" in maniac(*PUBLISH, SHOP, File.url, code=5)
 
 
+def rotated_file():
+    db, path, events = filled(), pathlib.Path(File.url), []
+    for number, rotate in enumerate([lambda: path.rename("old"), path.unlink, lambda: path.write_text("")], 1):
+        with Service(*PUBLISH, SHOP, path):
+            eventually(lambda: has_reached(File(), head(db)))
+            events += File().read("shop")
+            rotate()
+            assert "another publisher" in maniac(*PUBLISH, SHOP, path, "--once", code=5)
+        db.execute("DELETE FROM t WHERE id = ?", [number])
+    maniac(*PUBLISH, SHOP, path, "--once")
+    seen = assert_rebuilt(events + File().read("shop"), db).seen
+    assert (seen["snapshot"], seen["d"]) == (1, 3), seen
+    path.unlink()
+    os.remove(f".{path}.position")
+    maniac(*PUBLISH, SHOP, path, "--once")
+    assert_rebuilt(File().read("shop"), db)
+
+
 def pruned_history():
     db = filled()
     untagged = of_sql(db)

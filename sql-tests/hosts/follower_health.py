@@ -297,6 +297,21 @@ def the_check_follows_each_change():
         assert "checked in full" not in service.process.stderr.read()
 
 
+@on_disk(1)
+def a_publisher_waits_for_space():
+    shop, events = OUTSIDE / "shop.maniac", pathlib.Path("events")
+    maniac("sql", shop, "--create", "CREATE TABLE t(v); INSERT INTO t VALUES " + ", ".join(["(hex(zeroblob(50000)))"] * 15))
+    expected = maniac("publish", shop, "-", "--once")
+    assert "No space" in maniac("publish", shop, events, "--once", code=1)
+    with Service("publish", shop, events) as publisher:
+        read_log_until(publisher.process, "retrying")
+        with publisher.suspended():
+            earlier = events.read_text().rpartition("\n")[0] + "\n"
+            events.unlink()
+        read_log_until(publisher.process, "recovered")
+    assert earlier + events.read_text() == expected
+
+
 def unknown_strict_types():
     app = create()
     app.executescript("CREATE TABLE prices(id INTEGER PRIMARY KEY, amount hundredths); INSERT INTO t VALUES (1, 7)")

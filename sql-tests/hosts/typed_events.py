@@ -8,7 +8,7 @@ import json
 import pathlib
 
 from event_consumer import File, Kafka, MockProxy, of_lines, of_sql, tables_of
-from events import SEED, SHOP, STEPS, History, assert_rebuilt, filled, head, shop
+from events import SEED, SHOP, STEPS, History, assert_rebuilt, filled, head, prune, shop
 from following import ROOT, fails, maniac, run_case
 
 UUID = "00112233-4455-6677-8899-aabbccddeeff"
@@ -108,6 +108,51 @@ def mismatches():
     fails(lambda: of_sql(db, format="avro"), "format must be")
 
 
+def milliseconds():
+    db = shop()
+    db.executescript("""CREATE TABLE t(id INTEGER PRIMARY KEY, at DATETIME, day DATE);
+        INSERT INTO t VALUES (1, 1709210096500, 1709164800000), (2, '2024-02-29 12:34:56.5', '2024-02-29'),
+            (3, -315619200000, -315619200000), (4, 0, 0)""")
+    times = lambda changes: [(row["at"], row["day"]) for _, _, row in changes if row]
+    expected = [(1709210096500000, 19782)] * 2 + [(-315619200000000, -3653), (0, 0)]
+    assert times(publish()) == expected
+    fails(lambda: of_sql(db, format="payload", time_unit="seconds"), "t.at that does not fit")
+    # As seconds, this day of January 1970 would be in 2024.
+    for statement in "INSERT INTO t VALUES (5, 1728000000, NULL)", "UPDATE t SET day = 0 WHERE id = 5":
+        db.execute(statement)
+        for start in None, head(db) - 1:
+            fails(lambda: of_sql(db, start, format="payload"), "t.at seems to have both", "time_unit")
+    assert "time_unit" in maniac("publish", SHOP, File.url, "--time-unit", "milliseconds", code=4)
+    assert times(publish("--time-unit", "milliseconds", "--snapshot", "when_needed")) == [*expected, (1728000000000, 0)]
+    db.executescript("CREATE TABLE u(id INTEGER PRIMARY KEY, opens TIME); INSERT INTO u VALUES (1, 45296000)")
+    assert publish() == [("u", "c", {"id": 1, "opens": 45296000000})]
+    for assignment in "at = 1984", "at = 1709210096500000", "at = 9223372036854775807", "at = 0, day = 1709210096500":
+        db.execute(f"UPDATE t SET {assignment}")
+        fails(lambda: of_sql(db, tables='["t"]', format="payload"), "does not fit")
+
+
+def replacements():
+    db, operations = filled(2), lambda *options: "".join(op for _, op, _ in publish(*options))
+    assert operations("--snapshot", "always") == "rr"
+    db.executescript("CREATE TABLE bad(n INT); INSERT INTO bad VALUES ('x'); DELETE FROM bad; DELETE FROM t WHERE id = 1")
+    maniac("publish", SHOP, File.url, code=1)
+    earlier = len(File().read("shop"))
+    assert operations("--snapshot", "always") == "ddr"
+    events = File().read("shop")
+    for index in range(earlier, len(events)):
+        assert of_sql(db, events[index].position, format="connect") == events[index + 1:]
+    db.execute("DELETE FROM t")
+    prune(db)
+    for mode in "initial", "when_needed", "always":
+        assert "--replace-by" in maniac("publish", SHOP, File.url, "--snapshot", mode, code=4)
+    assert File().read("shop") == events
+    assert operations("--snapshot", "when_needed", "--replace-by", "truncate") == "ttt"
+    db.execute("INSERT INTO bad VALUES ('x')")
+    maniac("publish", SHOP, "partial", code=1)
+    db.execute("DELETE FROM bad")
+    assert "a part of" in maniac("publish", SHOP, "partial", "--snapshot", "always", code=4)
+
+
 def other_tables_are_undisturbed():
     db = filled(1)
     db.executescript("CREATE TABLE u(id TEXT PRIMARY KEY); INSERT INTO u VALUES ('a')")
@@ -135,16 +180,17 @@ def older_position():
 
 
 def random_topics():
-    """The consumer stops at any event, and may come back with another selection."""
+    """The consumer stops at any event, and may come back with another selection or for a snapshot."""
     history, rows, position, tables = History(SEED), {}, None, None
     db, dice = history.db, history.random
-    read = lambda start: of_sql(db, start, tables=tables and json.dumps(tables), format="connect", on_mismatch="text")
+    read = lambda start, mode=None: of_sql(
+        db, start, tables=tables and json.dumps(tables), snapshot=mode, format="connect", on_mismatch="text")
     for step in reversed(range(STEPS)):
         history.step()
         actual = tables_of(db)
         if dice.random() < 0.15 or not set(tables or []) <= set(actual):
             tables = dice.choice([None, dice.sample(sorted(actual), len(actual) // 2) or None])
-        events = read(position)
+        events = read(position, "always" if step % 7 == 0 else None)
         events = events[: dice.randint(0, len(events))] if step % 4 else events
         position = events[-1].position if events else position
         rebuild(events, rows)

@@ -13,6 +13,11 @@ fn events_have_what_debezium_consumers_need() {
 }
 
 #[test]
+fn milliseconds_are_times_and_snapshots_replace_without_truncating() {
+    run_cases("typed_events.py", &["milliseconds", "replacements"]);
+}
+
+#[test]
 fn random_histories_are_rebuilt_from_topics_alone() {
     run_cases("typed_events.py", &["random_topics"]);
 }
@@ -30,7 +35,12 @@ fn real_consumers_rebuild_a_history() {
 
 #[test]
 fn a_lost_position_is_refused_or_replaced() {
-    run_cases("events.py", &["torn_file", "pruned_history", "restored_store", "unreadable_table"]);
+    run_cases("events.py", &["torn_file", "rotated_file", "pruned_history", "restored_store", "unreadable_table"]);
+}
+
+#[test]
+fn a_publisher_waits_for_space_in_a_namespace() {
+    run_cases("follower_health.py", &["a_publisher_waits_for_space"]);
 }
 
 #[test]

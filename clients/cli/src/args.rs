@@ -671,6 +671,8 @@ fn json_object(text: &str) -> serde_json::Result<JsonObject> {
 
 pub const EVENT_FORMATS: [&str; 3] = ["connect", "payload", "stored"];
 pub const MISMATCH_POLICIES: [&str; 3] = ["error", "text", "null"];
+pub const TIME_UNITS: [&str; 3] = ["auto", "seconds", "milliseconds"];
+pub const REPLACEMENTS: [&str; 2] = ["delete", "truncate"];
 pub const SNAPSHOT_MODES: [&str; 4] = ["initial", "when_needed", "always", "no_data"];
 
 #[derive(clap::Args)]
@@ -700,6 +702,13 @@ pub struct Publish {
     /// What becomes of a value that does not fit its declared type [default: as before, or else error]
     #[arg(long, value_name = "POLICY", value_parser = MISMATCH_POLICIES)]
     pub on_mismatch: Option<String>,
+    /// The unit of the integers in columns of dates and times [default: as before, or else auto]
+    #[arg(long, value_name = "UNIT", value_parser = TIME_UNITS)]
+    pub time_unit: Option<String>,
+    /// How a new snapshot removes the consumers' rows. Flink and Pathway cannot truncate
+    /// [default: delete, or truncate in the format stored]
+    #[arg(long, value_name = "OPERATION", value_parser = REPLACEMENTS)]
+    pub replace_by: Option<String>,
     /// Exit when the sink has the current head
     #[arg(long)]
     pub once: bool,

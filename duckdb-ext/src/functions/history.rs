@@ -57,13 +57,16 @@ pub static EVENTS: Function<Instance> = relation_function!(
         Parameter::Named("snapshot", Kind::Text),
         Parameter::Named("format", Kind::Text),
         Parameter::Named("on_mismatch", Kind::Text),
+        Parameter::Named("time_unit", Kind::Text),
+        Parameter::Named("replace_by", Kind::Text),
         KEYFILE,
     ],
     |instance, args| {
         let [from, to] = ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
         let [name, tables, snapshot] = ["name", "tables", "snapshot"].map(|name| args.text(name));
         let [format, on_mismatch] = ["format", "on_mismatch"].map(|name| args.text(name));
-        let of = EventsOf { from, to, name, tables, snapshot, format, on_mismatch };
+        let [time_unit, replace_by] = ["time_unit", "replace_by"].map(|name| args.text(name));
+        let of = EventsOf { from, to, name, tables, snapshot, format, on_mismatch, time_unit, replace_by };
         read(instance, args, |store, branch| relations::events(&Stream::new(store, branch), of))
     }
 );

@@ -56,12 +56,15 @@ pub enum HistoryError {
          on_mismatch (--on-mismatch) to 'text', which sends such values as strings, or to 'null'"
     )]
     EventMismatch { table: String, column: String, declared: String },
-    /// Change events cannot continue from a consumer's position.
+    /// The numbers in a column of dates or times do not show their unit.
     #[error(
-        "the events cannot continue after version {version}, because {reason}. The snapshot mode when_needed replaces \
-         the consumer's tables with a new snapshot"
+        "the events stop because {table}.{column} seems to have both seconds and milliseconds. Set time_unit \
+         (--time-unit) to 'milliseconds', which Prisma and JDBC write, or to 'seconds', and take a new snapshot"
     )]
-    PositionLost { version: Version, reason: &'static str },
+    EventTimeUnit { table: String, column: String },
+    /// Change events cannot continue from a consumer's position.
+    #[error("the events cannot continue after version {version}, because {reason}. {remedy}")]
+    PositionLost { version: Version, reason: &'static str, remedy: &'static str },
     /// Change events have stopped before a version that is not completely readable.
     #[error("the events stop before version {version} until a commit repairs {what}: {reason}")]
     EventsDeferred { version: Version, what: String, reason: String },
@@ -81,7 +84,9 @@ impl HistoryError {
             HistoryError::Changeset { .. } | HistoryError::MigrationRecord { .. } => Kind::Corrupt,
             HistoryError::MigrationBase => Kind::Misuse,
             HistoryError::EventsDeferred { .. } => Kind::Corrupt,
-            HistoryError::BadEventOption(_) | HistoryError::EventMismatch { .. } => Kind::Input,
+            HistoryError::BadEventOption(_)
+            | HistoryError::EventMismatch { .. }
+            | HistoryError::EventTimeUnit { .. } => Kind::Input,
             HistoryError::BadKey { .. } | HistoryError::BadFilter(_) | HistoryError::HiddenRowid { .. } => Kind::Input,
             HistoryError::NoSuchRow { .. } | HistoryError::PositionLost { .. } => Kind::NotFound,
             HistoryError::Schema { source, .. } => source.kind(),

@@ -108,6 +108,8 @@ pub const EVENTS: TableFunction = TableFunction {
         ("snapshot", "TEXT"),
         ("format", "TEXT"),
         ("on_mismatch", "TEXT"),
+        ("time_unit", "TEXT"),
+        ("replace_by", "TEXT"),
     ],
     ..TableFunction::new(relations::EVENTS, events)
 };
@@ -122,6 +124,8 @@ fn events(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsR
         snapshot: arguments.text("snapshot")?,
         format: arguments.text("format")?,
         on_mismatch: arguments.text("on_mismatch")?,
+        time_unit: arguments.text("time_unit")?,
+        replace_by: arguments.text("replace_by")?,
     };
     Ok(relations::events(database.stream(branch), of)?)
 }

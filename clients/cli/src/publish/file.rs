@@ -1,14 +1,15 @@
 //! Writes each event as a line of JSON, to standard output or to the end of a file.
 
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use maniac_base::Kind;
 use maniac_disk::os::{access_for_copy, hand_over, restrict};
 
+use super::position_file::{PositionFile, is_at, lock};
 use super::sink::{Event, Opened, Sink, SinkState};
 use crate::failure::{Failure, Result, at_path};
 
@@ -22,8 +23,15 @@ pub struct Lines {
     file: File,
     path: PathBuf,
     buffer: String,
-    /// The publisher's name and store, if the file is a regular one and so can be rotated.
-    source: Option<(String, PathBuf)>,
+    /// Present if the file is a regular one, and so can be rotated.
+    source: Option<Source>,
+}
+
+struct Source {
+    name: String,
+    store: PathBuf,
+    /// `None` if the path names a descriptor, as `/dev/stdout` does.
+    record: Option<PositionFile>,
 }
 
 impl Lines {
@@ -35,39 +43,41 @@ impl Lines {
     /// Locks the file, and removes the incomplete line that a killed publisher may have left. The
     /// file is closed to the users who cannot read `store`.
     pub fn open(path: &Path, name: &str, store: &Path) -> Result<Opened> {
-        let (lines, state) = Lines::open_file(path, name, store)?;
+        let (lines, state) = Lines::open_file(path, name, store, None)?;
         Ok((Box::new(lines), state))
     }
 
     /// Continues in a new file if this one has been renamed or deleted.
     fn reopen_if_rotated(&mut self) -> Result {
-        let Some((name, store)) = &self.source else { return Ok(()) };
-        let own = self.file.metadata().map_err(at_path(&self.path))?;
-        if !self.path.metadata().is_ok_and(|named| (named.dev(), named.ino()) == (own.dev(), own.ino())) {
-            *self = Lines::open_file(&self.path, name, store)?.0;
+        if let Some(Source { name, store, record }) = self.source.take_if(|_| !is_at(&self.file, &self.path)) {
+            *self = Lines::open_file(&self.path, &name, &store, record.filter(PositionFile::exists))?.0;
         }
         Ok(())
     }
 
-    fn open_file(path: &Path, name: &str, store: &Path) -> Result<(Lines, SinkState)> {
+    fn open_file(
+        path: &Path,
+        name: &str,
+        store: &Path,
+        mut record: Option<PositionFile>,
+    ) -> Result<(Lines, SinkState)> {
         // A pipe that its writer also reads would never report that the consumer has gone.
         let is_regular = path.metadata().map_or(true, |metadata| metadata.is_file());
         let is_new = !path.exists();
         // The events of an encrypted or private store are plain text.
         let file = OpenOptions::new().read(is_regular).append(true).create(true).mode(0o600).open(path);
-        let source = is_regular.then(|| (name.to_owned(), store.to_owned()));
-        let lines = Lines { file: file.map_err(at_path(path))?, path: path.to_owned(), buffer: String::new(), source };
+        let mut lines =
+            Lines { file: file.map_err(at_path(path))?, path: path.to_owned(), buffer: String::new(), source: None };
         if !is_regular {
             return Ok((lines, SinkState::Empty));
         }
-        match lines.file.try_lock() {
-            Err(TryLockError::WouldBlock) => {
-                Err(Failure::new(Kind::Busy, format!("another publisher is writing to {}", path.display())))
-            }
-            locked => locked.map_err(io::Error::from).map_err(at_path(path)),
-        }?;
+        let is_descriptor = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"].iter().any(|it| path.starts_with(it));
+        if record.is_none() && !is_descriptor {
+            record = Some(PositionFile::open(path)?);
+        }
+        lock(&lines.file, path)?;
         let foreign = || Failure::new(Kind::Input, format!("{} has other content than events", path.display()));
-        let state = lines.recover().map_err(at_path(path))?.ok_or_else(foreign)?;
+        let mut state = lines.recover().map_err(at_path(path))?.ok_or_else(foreign)?;
         if matches!(state, SinkState::At(_)) && !lines.ends_with_event_of(name).map_err(at_path(path))? {
             let message =
                 format!("{} has the events of another name: give that --name, or another file", path.display());
@@ -75,6 +85,15 @@ impl Lines {
         }
         let access = access_for_copy(store, path).map_err(at_path(store))?;
         if is_new { hand_over(path, access) } else { restrict(path, access) }.map_err(at_path(path))?;
+        if let Some(record) = &record {
+            hand_over(&record.path, access).map_err(at_path(&record.path))?;
+            match (&state, record.read(name)?) {
+                (SinkState::At(position), _) => record.write(name, position)?,
+                (_, Some(position)) => state = SinkState::Rotated { position, record: record.path.clone() },
+                (_, None) => record.write(name, "")?,
+            }
+        }
+        lines.source = Some(Source { name: name.to_owned(), store: store.to_owned(), record });
         Ok((lines, state))
     }
 
@@ -132,6 +151,18 @@ impl Sink for Lines {
             self.buffer.extend([LINE_START, topic, r#"","key":"#, key, r#","value":"#, value]);
             self.buffer.extend([BEFORE_POSITION, position, LINE_END]);
         }
-        self.file.write_all(self.buffer.as_bytes()).map_err(at_path(&self.path))
+        let written = self.file.write_all(self.buffer.as_bytes()).map_err(at_path(&self.path));
+        let Some(Source { name, record: Some(record), .. }) = &self.source else { return written };
+        // After a power failure, an empty file would count as rotated, and its events be skipped.
+        if self.file.metadata().map_err(at_path(&self.path))?.len() <= self.buffer.len() as u64 {
+            self.file.sync_data().map_err(at_path(&self.path))?;
+        }
+        if let (Ok(()), Some(last)) = (&written, events.last()) {
+            record.write(name, &last.position)?;
+        } else if let Ok(Some(SinkState::At(position))) = self.recover() {
+            // A file that has filled the disk may be moved away before the next attempt.
+            record.write(name, &position)?;
+        }
+        written
     }
 }

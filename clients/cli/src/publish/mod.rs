@@ -10,6 +10,7 @@ mod file;
 mod kafka;
 #[cfg(feature = "nats")]
 mod nats;
+mod position_file;
 mod progress;
 mod publisher;
 mod service;

@@ -71,7 +71,11 @@ impl<'a> Publisher<'a> {
             let sent = self.progress.counters().events;
             let Err(failure) = self.attempt(destination) else { return Ok(()) };
             retries = if self.progress.counters().events > sent { 1 } else { retries + 1 };
-            let is_retriable = failure.is(Kind::Unavailable) && matches!(destination, Destination::Broker(_));
+            let is_retriable = match destination {
+                Destination::Broker(_) => failure.is(Kind::Unavailable),
+                Destination::File(_) => failure.is(Kind::Full) && !self.args.once,
+                Destination::Stdout => false,
+            };
             if !is_retriable || (self.args.once && retries > MAX_RETRIES_ONCE) {
                 return Err(failure);
             }
@@ -99,6 +103,15 @@ impl<'a> Publisher<'a> {
     fn connect(&mut self, destination: &Destination) -> Result<Box<dyn Sink>> {
         let (sink, state) = destination.open(&self.name, &self.store)?;
         let has_published = self.progress.counters().events > 0;
+        if let SinkState::Rotated { record, .. } = &state
+            && self.position.is_none()
+        {
+            let message = format!(
+                "{destination} is new, and continues its predecessor. To start over, delete it and {}",
+                record.display()
+            );
+            self.progress.log("info", &message);
+        }
         self.position = match resume_point(self.args, state, self.position.clone(), has_published) {
             Resume::After(position) => position,
             Resume::Snapshot => {
@@ -109,7 +122,8 @@ impl<'a> Publisher<'a> {
             Resume::Lost => {
                 let message = format!(
                     "{destination} has deleted the last event of {}, which had the position. Give --after with the \
-                     position that the consumers have reached, or --snapshot when_needed for a new snapshot",
+                     position that the consumers have reached, or --snapshot when_needed --replace-by truncate for a \
+                     new snapshot if they apply the operation t",
                     self.name
                 );
                 return Err(Failure::new(Kind::NotFound, message));
@@ -121,7 +135,7 @@ impl<'a> Publisher<'a> {
     /// Sends the events up to the head.
     fn send_pending(&mut self, sink: &mut dyn Sink) -> Result {
         const EVENTS: &str =
-            "SELECT version, op, topic, key, value, position FROM maniac_events(?, NULL, NULL, ?, ?, ?, ?, ?)";
+            "SELECT version, op, topic, key, value, position FROM maniac_events(?, NULL, NULL, ?, ?, ?, ?, ?, ?, ?)";
         let Publisher { args, session, name, tables, mode, position, version, progress, is_fenced, .. } = self;
         let explain = |error| session.explain(error);
         if *version == 0 {
@@ -131,8 +145,9 @@ impl<'a> Publisher<'a> {
         // A position knows its format, unlike the version, time or tag that `--after` may give.
         let has_format = position.as_ref().is_some_and(|text| text.starts_with("e1:") || text.starts_with("e2:"));
         let format = args.format.as_deref().or((!has_format).then_some("connect"));
-        let mut rows =
-            statement.query((&*position, &*name, &*tables, *mode, format, &args.on_mismatch)).map_err(explain)?;
+        let mut rows = statement
+            .query((&*position, &*name, &*tables, *mode, format, &args.on_mismatch, &args.time_unit, &args.replace_by))
+            .map_err(explain)?;
         let (mut batch, mut bytes, mut complete) = (Vec::new(), 0, 0);
         loop {
             let next = rows.next().and_then(|row| row.map(read).transpose());
@@ -198,12 +213,14 @@ pub enum Resume {
 
 /// `own` is the position that this publisher has reached.
 pub fn resume_point(args: &Publish, state: SinkState, own: Option<String>, has_published: bool) -> Resume {
+    // The consumers' rows are unknown without a position, so they cannot be deleted.
+    let truncates = args.replace_by.as_ref().map_or(args.format.as_deref() == Some("stored"), |by| by == "truncate");
     match state {
-        SinkState::At(position) => Resume::After(Some(position)),
+        SinkState::At(position) | SinkState::Rotated { position, .. } => Resume::After(Some(position)),
         SinkState::Empty if !has_published => Resume::After(args.after.clone()),
         SinkState::Expired if has_published => Resume::After(own),
         SinkState::Expired if args.after.is_some() => Resume::After(args.after.clone()),
-        _ if matches!(args.snapshot.as_str(), "when_needed" | "always") => Resume::Snapshot,
+        _ if truncates && matches!(args.snapshot.as_str(), "when_needed" | "always") => Resume::Snapshot,
         _ => Resume::Lost,
     }
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::destination::Destination;
 use super::progress::{Counters, Progress};
 use super::publisher::Publisher;
-use crate::args::{EVENT_FORMATS, MISMATCH_POLICIES, Publish, SNAPSHOT_MODES};
+use crate::args::{EVENT_FORMATS, MISMATCH_POLICIES, Publish, REPLACEMENTS, SNAPSHOT_MODES, TIME_UNITS};
 use crate::context::{Context, Session};
 use crate::failure::{Failure, Result};
 use crate::monitoring::location;
@@ -37,6 +37,8 @@ pub struct PublishConfig {
     snapshot: Option<String>,
     format: Option<String>,
     on_mismatch: Option<String>,
+    time_unit: Option<String>,
+    replace_by: Option<String>,
     /// Identifies the publisher in logs and metrics. It has no credentials.
     #[serde(skip)]
     pub label: String,
@@ -52,6 +54,8 @@ impl PublishConfig {
             ("snapshot", &self.snapshot, &SNAPSHOT_MODES[..]),
             ("format", &self.format, &EVENT_FORMATS),
             ("on_mismatch", &self.on_mismatch, &MISMATCH_POLICIES),
+            ("time_unit", &self.time_unit, &TIME_UNITS),
+            ("replace_by", &self.replace_by, &REPLACEMENTS),
         ] {
             if value.as_deref().is_some_and(|value| !choices.contains(&value)) {
                 return Err(format!("needs one of these as its `{setting}`: {}", choices.join(", ")));
@@ -133,15 +137,40 @@ impl Supervised for PublishService {
         while self.config.is_followed_here && !self.has_commit().unwrap_or(false) {
             signals::sleep(POLL_INTERVAL)?;
         }
-        let PublishConfig { store, url, branch, name, tables, after, snapshot, format, on_mismatch, .. } =
-            self.config.clone();
+        let PublishConfig {
+            store,
+            url,
+            branch,
+            name,
+            tables,
+            after,
+            snapshot,
+            format,
+            on_mismatch,
+            time_unit,
+            replace_by,
+            ..
+        } = self.config.clone();
         let snapshot = match snapshot.as_deref() {
             // A retry is not a new start.
             Some("always") if self.progress.counters().events > 0 => "when_needed",
             mode => mode.unwrap_or("initial"),
         };
         let snapshot = snapshot.into();
-        let args = Publish { store, url, branch, name, tables, after, snapshot, format, on_mismatch, once: false };
+        let args = Publish {
+            store,
+            url,
+            branch,
+            name,
+            tables,
+            after,
+            snapshot,
+            format,
+            on_mismatch,
+            time_unit,
+            replace_by,
+            once: false,
+        };
         let mut publisher = Publisher::open(&self.context, &args, self.progress.clone(), self.position.clone())?;
         let outcome = publisher.run(&Destination::parse(&args.url)?);
         let is_fenced = publisher.is_fenced;

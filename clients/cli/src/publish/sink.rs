@@ -1,6 +1,7 @@
 //! The interface of sinks.
 
 use std::fmt::Display;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -45,6 +46,8 @@ pub enum SinkState {
     Empty,
     /// Its last event has this position.
     At(String),
+    /// It is a new file. The last event of its predecessor had `position`, which `record` has kept.
+    Rotated { position: String, record: PathBuf },
     /// It has received events, and has deleted the last one since.
     Expired,
 }

@@ -40,13 +40,16 @@ fn a_publisher_never_skips_events_silently() {
         ("--once", Empty, false, Resume::After(None)),
         ("--after=7", Empty, false, after("7")),
         ("--after=7", Empty, true, Resume::Lost),
-        ("--snapshot=always", Empty, true, Resume::Snapshot),
+        ("--snapshot=always", Empty, true, Resume::Lost),
+        ("--snapshot=always --replace-by=truncate", Empty, true, Resume::Snapshot),
         ("--after=7", Expired, true, after("own")),
         ("--after=7", Expired, false, after("7")),
-        ("--snapshot=when_needed", Expired, false, Resume::Snapshot),
+        ("--snapshot=when_needed --format=stored", Expired, false, Resume::Snapshot),
         ("--once", Expired, false, Resume::Lost),
     ] {
-        let Command::Publish(args) = Args::parse_from(["maniac", "publish", "s", "-", option]).command else {
+        let Command::Publish(args) =
+            Args::parse_from(["maniac", "publish", "s", "-"].into_iter().chain(option.split(' '))).command
+        else {
             unreachable!()
         };
         assert_eq!(resume_point(&args, state, Some("own".into()), has_published), expected, "{option}");

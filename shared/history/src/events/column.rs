@@ -3,11 +3,12 @@
 use maniac_base::Value;
 use maniac_sqlite_format::{Affinity, Column};
 use maniac_types::ColumnType;
-use maniac_types::convert::{Cell, fit, is_plain};
+use maniac_types::convert::{Cell, is_plain};
 use maniac_types::decimal::{has_short_text, unscaled_text};
 
-use super::format::Encoding;
+use super::format::{Encoding, TimeUnit};
 use super::json::{push_integer, push_value, quoted};
+use super::times::fit_in_unit;
 
 /// A column that is not generated. Equal columns write each value in the same way.
 #[derive(PartialEq)]
@@ -22,33 +23,40 @@ pub enum Form {
     /// See `push_value`.
     Stored { is_blob: bool },
     /// `holds_numbers` is false if SQLite converts the column's numbers to text.
-    Declared { kind: ColumnType, holds_numbers: bool },
+    Declared { kind: ColumnType, holds_numbers: bool, unit: TimeUnit },
 }
 
 impl Form {
     /// The form that every value fits.
-    pub const TEXT: Form = Form::Declared { kind: ColumnType::Varchar, holds_numbers: true };
+    pub const TEXT: Form = Form::Declared { kind: ColumnType::Varchar, holds_numbers: true, unit: TimeUnit::Auto };
 
     pub fn of(column: &Column, encoding: Encoding) -> Form {
         let (declared, holds_numbers) = (&column.declared_type, column.affinity != Affinity::Text);
         match encoding.is_typed() {
-            true => Form::Declared { kind: ColumnType::of_declared(declared), holds_numbers },
+            true => Form::Declared { kind: ColumnType::of_declared(declared), holds_numbers, unit: encoding.time_unit },
             false => Form::Stored { is_blob: declared.to_ascii_uppercase().contains("BLOB") },
         }
+    }
+
+    /// Returns true if the size of a number decides its unit.
+    pub fn guesses_unit(self) -> bool {
+        matches!(self, Form::Declared { kind: ColumnType::Date | ColumnType::Timestamp, unit: TimeUnit::Auto, .. })
     }
 
     /// Appends a value. Returns false, and appends nothing, if it does not fit.
     pub fn push(self, out: &mut String, value: &Value<'_>) -> bool {
         match self {
             Form::Stored { is_blob } => push_value(out, value, is_blob),
-            Form::Declared { kind, .. } => return fit(value, kind).is_some_and(|it| push_cell(out, it.cell(), kind)),
+            Form::Declared { kind, unit, .. } => {
+                return fit_in_unit(value, kind, unit).is_some_and(|it| push_cell(out, it.cell(), kind));
+            }
         }
         true
     }
 
     /// Returns true for at most one of the values that fit and are written alike.
     pub fn is_canonical(self, value: &Value<'_>) -> bool {
-        let Form::Declared { kind, holds_numbers } = self else { return true };
+        let Form::Declared { kind, holds_numbers, .. } = self else { return true };
         match (kind, value) {
             (ColumnType::Double, _) | (ColumnType::Varchar | ColumnType::Decimal { .. }, Value::Integer(_)) => true,
             (ColumnType::Decimal { .. }, Value::Real(number)) => has_short_text(*number),

@@ -26,6 +26,19 @@ pub enum OnMismatch {
     Null = b'n',
 }
 
+/// The unit of the integers in columns of dates and times.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TimeUnit {
+    /// The size of each number decides.
+    #[default]
+    Auto,
+    /// Seconds since 1970, or Julian days.
+    Seconds,
+    Milliseconds,
+}
+
+const UNITS: [(&str, TimeUnit); 3] =
+    [("auto", TimeUnit::Auto), ("seconds", TimeUnit::Seconds), ("milliseconds", TimeUnit::Milliseconds)];
 const FORMATS: [(&str, Format); 3] =
     [("connect", Format::Connect), ("payload", Format::Payload), ("stored", Format::Stored)];
 const POLICIES: [(&str, OnMismatch); 3] =
@@ -35,6 +48,7 @@ const POLICIES: [(&str, OnMismatch); 3] =
 pub struct Encoding {
     pub format: Format,
     pub on_mismatch: OnMismatch,
+    pub time_unit: TimeUnit,
 }
 
 fn choose<T: Copy>(option: &str, text: &str, choices: [(&str, T); 3]) -> Result<T, HistoryError> {
@@ -46,10 +60,16 @@ fn choose<T: Copy>(option: &str, text: &str, choices: [(&str, T); 3]) -> Result<
 
 impl Encoding {
     /// Replaces the options that are given.
-    pub fn with(self, format: Option<&str>, on_mismatch: Option<&str>) -> Result<Encoding, HistoryError> {
+    pub fn with(
+        self,
+        format: Option<&str>,
+        on_mismatch: Option<&str>,
+        time_unit: Option<&str>,
+    ) -> Result<Encoding, HistoryError> {
         Ok(Encoding {
             format: format.map_or(Ok(self.format), |text| choose("format", text, FORMATS))?,
             on_mismatch: on_mismatch.map_or(Ok(self.on_mismatch), |text| choose("on_mismatch", text, POLICIES))?,
+            time_unit: time_unit.map_or(Ok(self.time_unit), |text| choose("time_unit", text, UNITS))?,
         })
     }
 
@@ -59,15 +79,29 @@ impl Encoding {
 
     /// Returns true if each row that `earlier` has written is the same message in this encoding.
     pub fn continues(self, earlier: Encoding) -> bool {
-        self.format == earlier.format && [self.on_mismatch, OnMismatch::Error].contains(&earlier.on_mismatch)
+        (self.format, self.time_unit) == (earlier.format, earlier.time_unit)
+            && [self.on_mismatch, OnMismatch::Error].contains(&earlier.on_mismatch)
     }
 
     pub fn letters(self) -> String {
-        [self.format as u8, self.on_mismatch as u8].into_iter().map(char::from).collect()
+        let unit = match self.time_unit {
+            TimeUnit::Auto => None,
+            TimeUnit::Seconds => Some('s'),
+            TimeUnit::Milliseconds => Some('m'),
+        };
+        [self.format as u8, self.on_mismatch as u8].into_iter().map(char::from).chain(unit).collect()
     }
 
-    pub fn of_letters(letters: &str) -> Option<Encoding> {
-        let with = |(_, format)| POLICIES.map(|(_, on_mismatch)| Encoding { format, on_mismatch });
-        FORMATS.into_iter().flat_map(with).find(|encoding| encoding.letters() == letters)
+    /// Parses the letters at the start of `text`, and returns the rest too.
+    pub fn of_letters(text: &str) -> Option<(Encoding, &str)> {
+        let (letters, rest) = text.split_at_checked(2)?;
+        let (_, format) = FORMATS.into_iter().find(|(_, format)| *format as u8 == letters.as_bytes()[0])?;
+        let (_, on_mismatch) = POLICIES.into_iter().find(|(_, policy)| *policy as u8 == letters.as_bytes()[1])?;
+        let (time_unit, rest) = match rest.split_at_checked(1) {
+            Some(("s", rest)) => (TimeUnit::Seconds, rest),
+            Some(("m", rest)) => (TimeUnit::Milliseconds, rest),
+            _ => (TimeUnit::Auto, rest),
+        };
+        Some((Encoding { format, on_mismatch, time_unit }, rest))
     }
 }

@@ -24,9 +24,11 @@ mod stream;
 mod table;
 #[cfg(test)]
 mod tests;
+mod times;
+mod unit_check;
 
 pub use envelope::Event;
 pub use format::Encoding;
 pub use position::Position;
 pub use publication::Publication;
-pub use stream::{Events, SnapshotMode, Start};
+pub use stream::{Events, ReplaceBy, SnapshotMode, Start};

@@ -90,8 +90,8 @@ impl Position {
             (*publication, Encoding { format: Format::Stored, ..Encoding::default() }, TableSelection::default())
         } else {
             let (source, options) = publication.split_once('-')?;
-            let (letters, selection) = options.split_at_checked(2)?;
-            (source, Encoding::of_letters(letters)?, TableSelection::parse(selection)?)
+            let (encoding, selection) = Encoding::of_letters(options)?;
+            (source, encoding, TableSelection::parse(selection)?)
         };
         let (source, version) = (u64::from_str_radix(source, 16).ok()?, Version(version.parse().ok()?));
         Some(Position {

@@ -11,6 +11,7 @@ use maniac_store::Snapshot;
 use super::cursor::RowCursor;
 use super::publication::Publication;
 use super::table::{EventTable, Image};
+use super::unit_check::UnitCheck;
 use crate::HistoryError;
 use crate::pieces::Pieces;
 use crate::schemas::schema_failed;
@@ -71,6 +72,7 @@ struct Section {
     table: Arc<EventTable>,
     /// True if each record starts with the rowid.
     has_rowid: bool,
+    units: UnitCheck,
     /// The updated rows by their key's JSON, once a seek has failed. That happens if the key has a
     /// collation of the application's own.
     scanned: Option<HashMap<String, Vec<Value<'static>>>>,
@@ -103,7 +105,7 @@ impl ChangesetRows {
                     let table = publication.table(table).filter(|_| !self.skipped.contains(&table.name));
                     let section = table.map(|table| {
                         let has_rowid = null_key || table.key.is_empty();
-                        Section { table, has_rowid, scanned: None }
+                        Section { table, has_rowid, units: UnitCheck::default(), scanned: None }
                     });
                     if section
                         .as_ref()
@@ -132,9 +134,13 @@ impl ChangesetRows {
                             row[index] = after[index].clone();
                         }
                     }
+                    section.units.check(&self.snapshot, &section.table, &after)?;
                     push(out, "u", rowid, [Some((&section.table, &row)), Some((&section.table, &after))])?
                 }
-                (Op::Insert, _) => push(out, "c", rowid, [None, Some((&section.table, &row))])?,
+                (Op::Insert, _) => {
+                    section.units.check(&self.snapshot, &section.table, &row)?;
+                    push(out, "c", rowid, [None, Some((&section.table, &row))])?
+                }
                 _ => push(out, "d", rowid, [Some((&section.table, &row)), None])?,
             };
         }

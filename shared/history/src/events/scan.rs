@@ -10,6 +10,7 @@ use maniac_store::Snapshot;
 use super::cursor::RowCursor;
 use super::rows::{CHUNK_BYTES, Change, push};
 use super::table::EventTable;
+use super::unit_check::UnitCheck;
 use crate::HistoryError;
 use crate::schemas::schema_failed;
 
@@ -32,11 +33,20 @@ pub struct TableScan {
     counterpart: Option<(State, Arc<EventTable>)>,
     position: Option<WalkPosition>,
     chunks: usize,
+    units: UnitCheck,
 }
 
 impl TableScan {
     pub fn new(state: &State, table: &Arc<EventTable>, op: &'static str) -> TableScan {
-        TableScan { state: state.clone(), table: table.clone(), op, counterpart: None, position: None, chunks: 0 }
+        TableScan {
+            state: state.clone(),
+            table: table.clone(),
+            op,
+            counterpart: None,
+            position: None,
+            chunks: 0,
+            units: UnitCheck::default(),
+        }
     }
 
     /// Excepts the rows that are also in a table with the same key. A scan that deletes skips
@@ -67,6 +77,9 @@ impl TableScan {
         while bytes < CHUNK_BYTES {
             let Some(row) = rows.next().map_err(failed)? else { return Ok(false) };
             let values: Vec<Value<'_>> = row.values().collect();
+            if self.op != "d" {
+                self.units.check(snapshot, table, &values)?;
+            }
             let (rowid, own) = (table.needs_rowid(&values).then_some(row.rowid), Some((table, &values[..])));
             let found = cursors.as_mut().map_or(Ok(None), |cursors| self.find(cursors, rowid, &values));
             bytes += match (self.op, found.map_err(failed)?.zip(self.counterpart.as_ref())) {

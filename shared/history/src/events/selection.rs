@@ -20,6 +20,11 @@ impl TableSelection {
         TableSelection(names.iter().map(|name| hash(name)).collect())
     }
 
+    /// Selects no table. A consumer has this selection just before a new snapshot.
+    pub fn none() -> TableSelection {
+        TableSelection([0].into())
+    }
+
     /// Returns true if the table is selected by its name.
     pub fn names(&self, table: &str) -> bool {
         self.0.contains(&hash(table))

@@ -1,5 +1,6 @@
 //! Chooses the steps that take a consumer from its position to a newer version.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use maniac_base::Version;
@@ -7,6 +8,7 @@ use maniac_store::{Entry, Snapshot, StoreError};
 
 use super::changes::Changes;
 use super::envelope::{Event, Step};
+use super::format::Encoding;
 use super::position::{Origin, Position, StepId};
 use super::publication::Publication;
 use super::scan::State;
@@ -18,7 +20,14 @@ use crate::{Follower, HistoryError, Stream, schema_of};
 const PRUNED: &str = "the retention has pruned that part of the history";
 const DIVERGED: &str = "the store has been restored or has lost commits, and no longer has that version";
 const FOREIGN: &str = "the position is from another store or branch, or from an older release with other tables";
-const OTHER_ENCODING: &str = "the earlier events have another format or on_mismatch, which omitting the option keeps";
+const OTHER_ENCODING: &str =
+    "the earlier events have another format or on_mismatch or time_unit, which omitting the option keeps";
+const INCOMPLETE: &str = "the consumer has a part of a transaction or snapshot whose other values do not fit";
+
+const REPLACE: &str = "The snapshot mode when_needed replaces the consumer's tables with a new snapshot";
+const TRUNCATE: &str = "The consumer's rows are unknown, so they cannot be deleted. Start an empty consumer on a new \
+    sink. If the consumers apply the operation t, which Flink and Pathway do not, you can instead use the snapshot \
+    mode when_needed or always with replace_by (--replace-by) 'truncate'";
 
 /// When a consumer gets a snapshot. The names are those of Debezium's `snapshot.mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +56,35 @@ impl SnapshotMode {
     }
 }
 
+/// How a new snapshot removes the rows that the consumer has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplaceBy {
+    /// A transaction deletes them first. That needs the consumer's version.
+    Delete,
+    /// Each table gets a `t`, which some consumers refuse or ignore.
+    Truncate,
+}
+
+impl ReplaceBy {
+    /// Only the format `stored` truncates by default, because Debezium's consumers do not read it.
+    pub fn parse(text: Option<&str>, encoding: Encoding) -> Result<ReplaceBy, HistoryError> {
+        match text.unwrap_or(if encoding.is_typed() { "delete" } else { "truncate" }) {
+            "delete" => Ok(ReplaceBy::Delete),
+            "truncate" => Ok(ReplaceBy::Truncate),
+            text => {
+                Err(HistoryError::BadEventOption(format!("replace_by must be 'delete' or 'truncate'; got '{text}'")))
+            }
+        }
+    }
+}
+
+/// A step that precedes the next transaction.
+#[derive(PartialEq)]
+enum Planned {
+    Selection(TableSelection),
+    Snapshot,
+}
+
 /// What a consumer already has.
 pub enum Start {
     /// Nothing.
@@ -62,6 +100,9 @@ pub struct Events {
     stream: Stream,
     publication: Publication,
     mode: SnapshotMode,
+    replace_by: ReplaceBy,
+    /// The requested encoding. The publication has the consumer's until its rows are deleted.
+    encoding: Encoding,
     /// The newest version to report. Its snapshot keeps it readable during a long iteration.
     end: Arc<Snapshot>,
     /// The version that the consumer has after `step`.
@@ -69,8 +110,7 @@ pub struct Events {
     step: Option<Step>,
     /// If present, it yields the transactions after `version`.
     follower: Option<Follower>,
-    /// The requested tables, while the consumer still has others.
-    next_selection: Option<TableSelection>,
+    planned: VecDeque<Planned>,
     has_failed: bool,
 }
 
@@ -86,18 +126,21 @@ impl Events {
         start: Start,
         end: Option<Version>,
         mode: SnapshotMode,
+        replace_by: ReplaceBy,
     ) -> Result<Events, HistoryError> {
         let (store, branch) = stream.source();
         let snapshot = end.map_or_else(|| Ok(store.newest_snapshot(branch)?.1), |end| store.snapshot(branch, end))?;
         let mut events = Events {
             stream: stream.clone(),
+            encoding: publication.encoding,
             publication,
             mode,
+            replace_by,
             end: Arc::new(snapshot),
             version: Version(0),
             step: None,
             follower: None,
-            next_selection: None,
+            planned: VecDeque::new(),
             has_failed: false,
         };
         let last = events.end.version();
@@ -109,11 +152,16 @@ impl Events {
             events.publication.check_selection(&*events.stream.schema(last)?, last, &known)?;
         }
         match (start, mode) {
-            (_, SnapshotMode::Always) => events.begin_snapshot(events.end.clone(), Origin::Replacement)?,
-            (Start::Snapshot, SnapshotMode::NoData) => events.begin_snapshot(events.end.clone(), Origin::Schema)?,
-            (Start::Snapshot, _) => events.begin_snapshot(events.end.clone(), Origin::Snapshot)?,
+            (_, SnapshotMode::Always) if replace_by == ReplaceBy::Truncate => events.restart(Origin::Replacement)?,
+            (Start::Snapshot, SnapshotMode::NoData) => events.restart(Origin::Schema)?,
+            (Start::Snapshot, _) => events.restart(Origin::Snapshot)?,
             (Start::Version(from), _) if from > last => return Err(HistoryError::Backwards { from, to: last }),
-            (Start::Version(from), _) => events.version = from,
+            (Start::Version(from), _) => {
+                events.version = from;
+                if mode == SnapshotMode::Always {
+                    events.plan_replacement();
+                }
+            }
             (Start::Position(Position { step, .. }), _) if end.is_some() && step.version > last => {
                 return Err(HistoryError::Backwards { from: step.version, to: last });
             }
@@ -126,18 +174,42 @@ impl Events {
     }
 
     fn lost(&self, reason: &'static str) -> HistoryError {
-        HistoryError::PositionLost { version: self.version, reason }
+        let can_replace = self.replace_by == ReplaceBy::Truncate || reason == OTHER_ENCODING;
+        HistoryError::PositionLost {
+            version: self.version,
+            reason,
+            remedy: if can_replace { REPLACE } else { TRUNCATE },
+        }
+    }
+
+    fn plan_replacement(&mut self) {
+        if *self.publication.selection() != TableSelection::none() {
+            self.planned.push_back(Planned::Selection(TableSelection::none()));
+        }
+        self.planned.push_back(Planned::Snapshot);
+    }
+
+    /// Starts a snapshot of the last version, with the requested tables and encoding.
+    fn restart(&mut self, origin: Origin) -> Result<(), HistoryError> {
+        self.planned.clear();
+        self.publication.encoding = self.encoding;
+        self.publication.select(self.publication.requested());
+        self.begin_snapshot(self.end.clone(), origin)
     }
 
     /// Starts a new snapshot if the error is a lost position and the mode allows it.
     fn recover(&mut self, error: HistoryError) -> Result<(), HistoryError> {
         match if is_pruned(&error) { self.lost(PRUNED) } else { error } {
-            HistoryError::PositionLost { version, reason } if self.mode == SnapshotMode::WhenNeeded => {
+            HistoryError::PositionLost { version, reason, .. }
+                if (self.mode, self.replace_by) == (SnapshotMode::WhenNeeded, ReplaceBy::Truncate) =>
+            {
                 tracing::warn!(version = version.0, reason, "events cannot continue; taking a new snapshot");
-                if let Some(requested) = self.next_selection.take() {
-                    self.publication.select(requested);
-                }
-                self.begin_snapshot(self.end.clone(), Origin::Replacement)
+                self.restart(Origin::Replacement)
+            }
+            HistoryError::EventMismatch { .. } | HistoryError::EventTimeUnit { .. }
+                if self.planned.contains(&Planned::Snapshot) =>
+            {
+                Err(self.lost(INCOMPLETE))
             }
             error => Err(error),
         }
@@ -146,11 +218,19 @@ impl Events {
     /// Checks that the position belongs to this history, and skips the delivered events of its step.
     fn resume(&mut self, Position { step: id, progress }: Position) -> Result<(), HistoryError> {
         let selection = self.publication.selection_of(&id).ok_or_else(|| self.lost(FOREIGN))?;
-        if !self.publication.encoding.continues(id.encoding) {
-            return Err(self.lost(OTHER_ENCODING));
+        let mut replaces = self.mode == SnapshotMode::Always || selection == TableSelection::none();
+        if !self.encoding.continues(id.encoding) {
+            replaces |= (self.mode, self.replace_by) == (SnapshotMode::WhenNeeded, ReplaceBy::Delete);
+            if !replaces {
+                return Err(self.lost(OTHER_ENCODING));
+            }
+            self.publication.encoding = id.encoding;
         }
-        if selection != *self.publication.selection() {
-            self.next_selection = Some(self.publication.select(selection));
+        let requested = self.publication.select(selection);
+        if replaces {
+            self.plan_replacement();
+        } else if requested != *self.publication.selection() {
+            self.planned.push_back(Planned::Selection(requested));
         }
         if id.version > self.end.version() || self.has_diverged(&id)? {
             return Err(self.lost(DIVERGED));
@@ -271,15 +351,15 @@ impl Events {
 
     fn read(&mut self) -> Result<Option<Event>, HistoryError> {
         loop {
-            if let Some(step) = &mut self.step
-                && let Some(event) = step.next(&mut self.publication)?
-            {
-                return Ok(Some(event));
-            }
-            let begun = match self.next_selection.take() {
-                Some(requested) => self.begin_selection(requested),
-                None if self.version >= self.end.version() => return Ok(None),
-                None => self.begin_transaction(self.end.clone()),
+            let begun = match self.step.as_mut().map_or(Ok(None), |step| step.next(&mut self.publication)) {
+                Ok(Some(event)) => return Ok(Some(event)),
+                Err(error) => Err(error),
+                Ok(None) => match self.planned.pop_front() {
+                    Some(Planned::Selection(requested)) => self.begin_selection(requested),
+                    Some(Planned::Snapshot) => self.restart(Origin::Snapshot),
+                    None if self.version >= self.end.version() => return Ok(None),
+                    None => self.begin_transaction(self.end.clone()),
+                },
             };
             begun.or_else(|error| self.recover(error))?;
         }

@@ -32,6 +32,8 @@ pub struct EventTable {
     pub name: String,
     /// Indexes into a row, in the order of the declared key.
     pub key: Vec<usize>,
+    /// Indexes into a row, of the dates and times whose unit is `TimeUnit::Auto`.
+    pub guessed_times: Vec<usize>,
     columns: Vec<EventColumn>,
     /// The JSON string that names the rowid. It differs from all column names.
     rowid: String,
@@ -64,14 +66,15 @@ fn unused_name(table: &Table, name: &str) -> String {
 
 impl EventTable {
     pub fn new(prefix: &str, table: &Arc<Table>, encoding: Encoding) -> EventTable {
-        let columns = table.changeset_columns().map(|(_, column)| EventColumn::new(column, encoding));
+        let columns: Vec<_> = table.changeset_columns().map(|(_, column)| EventColumn::new(column, encoding)).collect();
         let in_row = |column| table.changeset_columns().position(|(index, _)| index == column);
         let mut new = EventTable {
             definition: table.clone(),
             topic: topic(prefix, &table.name),
             name: quoted(&table.name),
             key: table.key_columns().into_iter().filter_map(in_row).collect(),
-            columns: columns.collect(),
+            guessed_times: (0..columns.len()).filter(|index| columns[*index].form.guesses_unit()).collect(),
+            columns,
             rowid: unused_name(table, ROWID_COLUMN),
             encoding,
             key_kind: None,

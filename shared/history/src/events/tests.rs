@@ -10,7 +10,7 @@ use super::table::EventTable;
 fn table(name: &str, columns: &str) -> EventTable {
     let sql = Some(format!("CREATE TABLE \"{name}\"({columns})"));
     let row = SchemaRow { rowid: 1, kind: "table".into(), name: name.into(), table_name: name.into(), root: 2, sql };
-    let stored = super::Encoding::default().with(Some("stored"), None).unwrap();
+    let stored = super::Encoding::default().with(Some("stored"), None, None).unwrap();
     EventTable::new("shop", &Arc::new(Table::from_row(&row, TableKind::Ordinary, Encoding::Utf8).unwrap()), stored)
 }
 

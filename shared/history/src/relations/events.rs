@@ -3,7 +3,7 @@
 use maniac_store::VersionRef;
 
 use super::{Field, Point, Relation, Rows, Type};
-use crate::events::{Encoding, Event, Events, Position, Publication, SnapshotMode, Start};
+use crate::events::{Encoding, Event, Events, Position, Publication, ReplaceBy, SnapshotMode, Start};
 use crate::{HistoryError, Stream};
 
 /// The declaration of `maniac_events`.
@@ -38,13 +38,18 @@ pub struct EventsOf {
     pub format: Option<String>,
     /// `error`, `text` or `null`. The default is that of the position, or else `error`.
     pub on_mismatch: Option<String>,
+    /// `auto`, `seconds` or `milliseconds`. The default is that of the position, or else `auto`.
+    pub time_unit: Option<String>,
+    /// `delete` or `truncate`. The default is `delete`, except in the format `stored`.
+    pub replace_by: Option<String>,
 }
 
 /// Returns the change events of a branch.
 ///
 /// # Errors
 /// `BadEventOption` or `NoSuchTable` for an invalid argument. `PositionLost` if the history after
-/// `from` is unavailable. The rows may also end with that error, `EventsDeferred` or `EventMismatch`.
+/// `from` is unavailable. The rows may also end with that error, `EventsDeferred`, `EventMismatch`
+/// or `EventTimeUnit`.
 pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
     let (store, branch) = stream.source();
     let mode = of.snapshot.as_deref().map_or(Ok(SnapshotMode::Initial), SnapshotMode::parse)?;
@@ -59,11 +64,12 @@ pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
         Some(point) => Start::Version(resolve(point)?),
     };
     let earlier = if let Start::Position(position) = &start { position.step.encoding } else { Encoding::default() };
-    let encoding = earlier.with(of.format.as_deref(), of.on_mismatch.as_deref())?;
+    let encoding = earlier.with(of.format.as_deref(), of.on_mismatch.as_deref(), of.time_unit.as_deref())?;
+    let replace_by = ReplaceBy::parse(of.replace_by.as_deref(), encoding)?;
     let publication = Publication::new(store, branch, of.name, of.tables.as_deref(), encoding)?;
     let row = |Event { version, op, topic, key, value, position }| {
         let (topic, key, position) = (Field::Text(topic), Field::Text(key), Field::Text(position));
         vec![Field::count(version.0), Field::text(op), topic, key, value.into(), position]
     };
-    Ok(Box::new(Events::new(stream, publication, start, to, mode)?.map(move |event| event.map(row))))
+    Ok(Box::new(Events::new(stream, publication, start, to, mode, replace_by)?.map(move |event| event.map(row))))
 }

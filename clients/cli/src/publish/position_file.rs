@@ -1,0 +1,64 @@
+//! The hidden file that keeps a file sink's lock and position while the sink is rotated.
+
+use std::ffi::OsString;
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io::{self, BufRead, BufReader};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use maniac_base::Kind;
+
+use crate::failure::{Failure, Result, at_path};
+
+/// Its first line has the publisher's name, a space and the position. The line is overwritten in
+/// place, so that a full disk does not prevent that.
+pub struct PositionFile {
+    file: File,
+    pub path: PathBuf,
+}
+
+/// Excludes other publishers of `sink` until the file is closed.
+pub fn lock(file: &File, sink: &Path) -> Result {
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => {
+            Err(Failure::new(Kind::Busy, format!("another publisher is writing to {}", sink.display())))
+        }
+        locked => locked.map_err(io::Error::from).map_err(at_path(sink)),
+    }
+}
+
+/// Returns false if the file has been renamed or deleted.
+pub fn is_at(file: &File, path: &Path) -> bool {
+    matches!((file.metadata(), path.metadata()), (Ok(own), Ok(named)) if (own.dev(), own.ino()) == (named.dev(), named.ino()))
+}
+
+impl PositionFile {
+    /// Creates or opens the file beside `sink`, and locks it.
+    pub fn open(sink: &Path) -> Result<PositionFile> {
+        let name = [".".as_ref(), sink.file_name().unwrap_or_default(), ".position".as_ref()];
+        let path = sink.with_file_name(OsString::from_iter(name));
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
+        let file = options.open(&path).map_err(at_path(&path))?;
+        lock(&file, sink)?;
+        Ok(PositionFile { file, path })
+    }
+
+    pub fn exists(&self) -> bool {
+        is_at(&self.file, &self.path)
+    }
+
+    /// Returns the position, unless it is that of another name.
+    pub fn read(&self, name: &str) -> Result<Option<String>> {
+        let (mut file, mut line) = (&self.file, String::new());
+        io::Seek::rewind(&mut file)
+            .and_then(|()| BufReader::new(file).read_line(&mut line))
+            .map_err(at_path(&self.path))?;
+        Ok(line.trim_end().split_once(' ').filter(|(own, _)| *own == name).map(|(_, position)| position.to_owned()))
+    }
+
+    /// An empty `position` stands for none.
+    pub fn write(&self, name: &str, position: &str) -> Result {
+        self.file.write_all_at(format!("{name} {position}\n").as_bytes(), 0).map_err(at_path(&self.path))
+    }
+}

@@ -1,0 +1,63 @@
+//! Stops the events where the size of a number would give it the wrong unit.
+
+use maniac_base::Value;
+use maniac_sqlite_format::{Database, FormatError, Rows, Selection};
+use maniac_store::Snapshot;
+
+use super::format::TimeUnit;
+use super::table::EventTable;
+use super::times::apparent_unit;
+use crate::HistoryError;
+use crate::schemas::schema_failed;
+
+/// The number of a table's first rows with which the rows of a step must agree.
+const SAMPLE_ROWS: usize = 32;
+
+/// Checks that the new rows of one table in one step have one unit in each column. The milliseconds
+/// of the months around 1970-01-01 look like seconds, which only their neighbours can reveal.
+#[derive(Default)]
+pub struct UnitCheck {
+    /// For each of `EventTable::guessed_times`, whether it has had seconds and milliseconds. It is
+    /// empty until the first number.
+    seen: Vec<[bool; 2]>,
+}
+
+impl UnitCheck {
+    /// # Errors
+    /// `EventTimeUnit` if the row has a number in a column that seems to have both units.
+    pub fn check(&mut self, snapshot: &Snapshot, table: &EventTable, row: &[Value<'_>]) -> Result<(), HistoryError> {
+        if table.guessed_times.iter().all(|index| row[*index].as_integer().is_none()) {
+            return Ok(());
+        }
+        if self.seen.is_empty() {
+            self.sample(snapshot, table).map_err(schema_failed(snapshot.version()))?;
+        }
+        self.record(table, row);
+        let mixed = self.seen.iter().position(|seen| *seen == [true; 2]);
+        match mixed.and_then(|at| table.definition.changeset_columns().nth(table.guessed_times[at])) {
+            Some((_, column)) => {
+                Err(HistoryError::EventTimeUnit { table: table.definition.name.clone(), column: column.name.clone() })
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn record(&mut self, table: &EventTable, row: &[Value<'_>]) {
+        for (seen, index) in self.seen.iter_mut().zip(&table.guessed_times) {
+            if let Some(unit) = apparent_unit(&row[*index]) {
+                seen[usize::from(unit == TimeUnit::Milliseconds)] = true;
+            }
+        }
+    }
+
+    fn sample(&mut self, snapshot: &Snapshot, table: &EventTable) -> Result<(), FormatError> {
+        self.seen = vec![[false; 2]; table.guessed_times.len()];
+        let Some(database) = Database::open(snapshot)? else { return Ok(()) };
+        let mut rows = Rows::new(&database, &table.definition, Selection::Changeset)?;
+        for _ in 0..SAMPLE_ROWS {
+            let Some(row) = rows.next()? else { break };
+            self.record(table, &row.values().collect::<Vec<_>>());
+        }
+        Ok(())
+    }
+}
