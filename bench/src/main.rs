@@ -130,6 +130,7 @@ fn main() -> ExitCode {
         Some("tenants") => script("tenants.py"),
         Some("iceberg") => script_in(workspace_root().join(".venv/bin/python"), "iceberg.py"),
         Some("tpc_views") => script_in(workspace_root().join(".venv/bin/python"), "tpc_views.py"),
+        Some("wide_tables") => script_in(workspace_root().join(".venv/bin/python"), "wide_tables.py"),
         Some("speedtest1") => script("speedtest1.py"),
         Some("store") => store::run(),
         Some("life") => life::run(),

@@ -32,6 +32,14 @@ SELECT k, (SELECT count(*) FROM u WHERE u.k = t.k) AS n FROM t GROUP BY ROLLUP (
 SELECT sum(x) AS s FROM t GROUP BY k
 SELECT DISTINCT count(*) AS n FROM t GROUP BY k
 SELECT count(DISTINCT k) AS a, sum(DISTINCT x) AS b, count(*) AS c FROM t
+SELECT median(x) AS m, quantile_cont(x, [0.5, 0.75]) AS q, stddev(x) AS d, arg_max(s, id) AS a, count(DISTINCT k) AS n FROM t
+SELECT string_agg(DISTINCT s, ',' ORDER BY s) AS l, wavg(x, k + 1) AS w, count(*) / (SELECT median(z) + 1 FROM u) AS r FROM t
+SELECT count(DISTINCT k) FILTER (x > 1) / count(DISTINCT k) AS r, count_if(x > 3) AS n, bool_or(x > 3) AS o, bool_and(x < 4) AS a FROM t
+SELECT k, array_to_string(list(s ORDER BY id), ',') AS l, date_add(DATE '2026-01-01', to_days(max(x))) AS d FROM t GROUP BY k
+SELECT j.value::TEXT AS v, count(*) AS n FROM t, json_each(json_array(k, x, s)) j GROUP BY 1
+SELECT t.id, fullkey, z FROM t, json_tree(json_array(k, [x])) JOIN u ON u.k = atom::INT
+SELECT e, i, median(z) AS m FROM t LEFT JOIN u USING (k), unnest([x, z]) a(e), range(e) b(i) GROUP BY ALL ORDER BY 1
+SELECT id FROM t WHERE EXISTS (FROM json_each(json_array(k, x)) WHERE atom::INT = 2)
 SELECT median(n) AS m FROM (SELECT count(*) AS n FROM t GROUP BY k)
 SELECT id, sum(x) OVER (PARTITION BY k ORDER BY id) AS s, count(*) OVER (PARTITION BY x) AS n, lag(x, 1, 7) OVER (PARTITION BY k, s ORDER BY id) AS l FROM (SELECT * EXCLUDE (s), x % 2 AS s FROM t)
 SELECT * FROM t QUALIFY row_number() OVER (PARTITION BY k ORDER BY id DESC) = 1
@@ -65,7 +73,8 @@ READERS = [
 ]
 REFUSED = {
     "SELECT id, row_number() OVER (ORDER BY x) AS r FROM t": "without a partition",
-    "SELECT median(x) AS m FROM t": "median is not additive",
+    "SELECT id, e FROM t LEFT JOIN unnest([k]) v(e) ON e = x": "outer join with a table function",
+    "SELECT id FROM t WHERE epoch(now()) > random()": "random is not deterministic",
     "SELECT k, list(x) AS l FROM (FROM t ORDER BY id) GROUP BY k": "ORDER BY of a subquery",
     "SELECT (SELECT max(t.x) FROM u LIMIT 1) AS m FROM t": "outer columns alone",
     "WITH RECURSIVE r AS (SELECT k FROM t UNION SELECT z FROM r JOIN u USING (k)) FROM r": "RECURSIVE",

@@ -62,7 +62,7 @@ SELECT i FROM a UNION SELECT r FROM a INTERSECT SELECT w FROM b ORDER BY 1 DESC 
 WITH b(k) AS (SELECT w / 2 FROM main.b), c AS (SELECT k + 1 AS k FROM b) SELECT * FROM b JOIN c USING (k)
 WITH RECURSIVE h(k) AS (SELECT 100 UNION ALL SELECT k / 2 FROM h WHERE k > 0) SELECT k FROM h
 SELECT id / 2 FROM v0""".strip().splitlines()
-REFUSED = [f"SELECT {e} FROM a" for e in "n / 2; i = '1'; s + 1; r || s; u = 1; max(u); typeof(i); date('now')".split(";")]
+REFUSED = [f"SELECT {e} FROM a" for e in "n / 2; i = '1'; s + 1; r || s; u = 1; max(u); typeof(i); date('now', 'localtime')".split(";")]
 REFUSED += ["SELECT * FROM g", "SELECT c FROM a UNION SELECT s FROM a", "SELECT d > '2024-02-29' FROM a"]
 for number, query in enumerate(OFFERED + REFUSED):
     source.execute(f"CREATE VIEW v{number} AS {query}")

@@ -221,6 +221,20 @@ fn steps_survive_the_life_of_a_mirror_in_the_newest_duckdb() {
     compare_in(VERSIONS[2], "LAKE = False", include_str!("../hosts/view_lifecycle.py"));
 }
 
+#[test]
+fn time_windows_follow_the_clock() {
+    for (version, lake) in [(WITH_DUCKLAKE, "False"), (WITH_DUCKLAKE, "True"), (VERSIONS[2], "False")] {
+        compare_in(version, &format!("LAKE = {lake}"), include_str!("../hosts/view_clock.py"));
+    }
+}
+
+#[test]
+fn wide_tables_equal_the_pivot_of_sqlite() {
+    for settings in ["LAKE = False", "LAKE = True"] {
+        compare_in(WITH_DUCKLAKE, settings, include_str!("../hosts/view_pivot.py"));
+    }
+}
+
 /// Requires `accepted` views of the benchmark's queries, and compares them after each round.
 fn compare_benchmark(version: &str, (benchmark, scale, accepted): (&str, f64, u32), is_lake: bool, rounds: u64) {
     let lake = if is_lake { "True" } else { "False" };

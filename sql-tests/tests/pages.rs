@@ -240,6 +240,11 @@ fn views() {
 }
 
 #[test]
+fn wide_tables() {
+    assert_eq!(run("docs/wide-tables.md"), 2);
+}
+
+#[test]
 fn evolution() {
     assert_eq!(run("docs/evolution.md"), 3);
 }
@@ -290,6 +295,7 @@ fn every_page_is_run() {
         "duckdb.md",
         "types.md",
         "views.md",
+        "wide-tables.md",
         "mappings.md",
         "evolution.md",
         "branches.md",

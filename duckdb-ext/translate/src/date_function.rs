@@ -28,7 +28,7 @@ pub fn call(name: &str, arguments: &[Value], truncates: bool) -> Option<Value> {
         _ => (arguments.first()?.constant_text()?, &arguments[1..]),
     };
     let (time, modifiers) = arguments.split_first()?;
-    let is_exact = time.is_exact;
+    let (is_exact, has_seconds) = (time.is_exact, time.is_exact || is_now(time));
     let time = evaluate(format, time, modifiers, truncates)?;
     let seconds =
         || sql!("(epoch_ms(date_trunc('second', {})) // 1000)", within_years(&sql!("CAST({time} AS TIMESTAMP)")));
@@ -36,8 +36,8 @@ pub fn call(name: &str, arguments: &[Value], truncates: bool) -> Option<Value> {
         format.split('%').skip(1).all(|rest| rest.starts_with(['Y', 'm', 'd', 'H', 'M', 'S', 'j', 'w', 'W']));
     Some(match (name, format) {
         (_, DATE) if is_exact => Value::new(Class::Time(TimeFormat::DATE), sql!("CAST({time} AS DATE)")),
-        ("unixepoch", _) if is_exact => Value::new(Class::Integer, seconds()),
-        (_, "%s") if is_exact => Value::new(Class::Text, sql!("CAST({} AS VARCHAR)", seconds())),
+        ("unixepoch", _) if has_seconds => Value::new(Class::Integer, seconds()),
+        (_, "%s") if has_seconds => Value::new(Class::Text, sql!("CAST({} AS VARCHAR)", seconds())),
         ("julianday", _) if is_exact => Value::new(
             Class::Real,
             sql!("(CAST(epoch_ms({}) + {UNIX_EPOCH} AS DOUBLE) / 86400000)", within_years(&time)),
@@ -49,11 +49,17 @@ pub fn call(name: &str, arguments: &[Value], truncates: bool) -> Option<Value> {
     })
 }
 
+/// Returns true for `'now'` in a view. In a routed query, SQLite reads the clock.
+fn is_now(time: &Value) -> bool {
+    !time.is_exact && time.constant_text().is_some_and(|text| text.eq_ignore_ascii_case("now"))
+}
+
 /// Returns a DATE or a TIMESTAMP that agrees with SQLite's time in the fields of `format`.
 fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) -> Option<Sql> {
     let modifiers: Vec<&str> = modifiers.iter().map(Value::constant_text).collect::<Option<_>>()?;
     let (sql, is_exact) = (&time.sql, time.is_exact);
     let (mut parsed, has_fraction, steps) = match (time.class, modifiers.as_slice()) {
+        (_, steps) if is_now(time) => (Sql::new("make_timestamp(epoch_us(now()) // 1000000 * 1000000)"), false, steps),
         (_, [_, ..]) if !is_exact => return None,
         (Class::Ordered(ColumnType::Date | ColumnType::Timestamp) | Class::Instant, steps) => {
             (sql.clone(), true, steps)

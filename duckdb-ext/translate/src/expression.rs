@@ -36,6 +36,9 @@ impl Scope<'_> {
     fn translate(&self, expression: &Expr<'_>) -> Outcome<Value> {
         let unsupported = || Untranslatable(format!("it has no exact translation of {expression}"));
         match expression {
+            Expr::Literal(Literal::CurrentDate) => self.call("date", None, &[], None),
+            Expr::Literal(Literal::CurrentTime) => self.call("time", None, &[], None),
+            Expr::Literal(Literal::CurrentTimestamp) => self.call("datetime", None, &[], None),
             Expr::Literal(token) => Value::of_constant(constant(token).ok_or_else(unsupported)?),
             Expr::Variable(number) => {
                 let parameter = || self.routed?.parameters.get(number.parse::<usize>().ok()?.checked_sub(1)?);
@@ -152,6 +155,9 @@ impl Scope<'_> {
             || left.class == Class::Ordered(ColumnType::Timestamp) && matches!(sign, "<" | ">=");
         let right = match string(right).filter(|text| is_temporal && time::date(text).is_some()) {
             Some(day) => Value::new(left.class, sql!("DATE {}", literal(&day))),
+            None if is_temporal && !self.is_exact() && is_day(right) => {
+                Value::new(left.class, sql!("CAST({} AS DATE)", self.value(right)?.sql))
+            }
             None => self.value(right)?,
         };
         left.compare(sign, &right)
@@ -212,6 +218,14 @@ impl Scope<'_> {
             None => self.value(when)?.condition(),
         });
         choice(&conditions.collect::<Outcome<Vec<_>>>()?, &results)
+    }
+}
+
+/// Returns true if the expression is always a text such as `2026-01-31`, or NULL.
+fn is_day(expression: &Expr<'_>) -> bool {
+    match expression {
+        Expr::FunctionCall { name, .. } => name.0.eq_ignore_ascii_case("date"),
+        other => matches!(other, Expr::Literal(Literal::CurrentDate)),
     }
 }
 

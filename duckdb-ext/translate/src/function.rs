@@ -1,7 +1,7 @@
 //! Translates calls of scalar, aggregate and window functions.
 
 use maniac_model::sql::{Joined, Sql, sql};
-use sqlite3_parser::ast::{Distinctness, Expr, FrameBound, FrameMode, FunctionTail, Over};
+use sqlite3_parser::ast::{Distinctness, Expr, FrameBound, FrameMode, FunctionTail, Literal, Over};
 
 use crate::error::{Outcome, Untranslatable};
 use crate::order::Order;
@@ -46,7 +46,10 @@ impl Scope<'_> {
         // An aggregate of outer columns could belong to the outer query, so it is not routed.
         let outer = self.outer.filter(|_| !self.is_exact());
         let inner = if is_grouped { Scope { grouping: None, outer, ..*self } } else { *self };
-        let values = arguments.iter().map(|argument| inner.operand(argument)).collect::<Outcome<Vec<_>>>()?;
+        let mut values = arguments.iter().map(|argument| inner.operand(argument)).collect::<Outcome<Vec<_>>>()?;
+        if date_function::NAMES.contains(&name.as_str()) && values.len() == usize::from(name == "strftime") {
+            values.push(self.value(&Expr::Literal(Literal::String("'now'")))?);
+        }
         if !is_aggregate && over.is_none() {
             let truncates = self.routed.is_some_and(|query| query.truncates_times);
             let value = match of_django {

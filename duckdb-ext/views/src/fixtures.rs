@@ -53,7 +53,15 @@ impl Fixture {
         });
         let functions = &Functions::query(self)?;
         let (parser, target) = (&Parser::new(self)?, &target(false));
-        let planner = Planner { executor: self, parser, target, functions, relations: &relations, later_views: &[] };
+        let planner = Planner {
+            executor: self,
+            parser,
+            target,
+            functions,
+            relations: &relations,
+            later_views: &[],
+            clock_views: &[],
+        };
         ViewPlan::new(&planner, query, mode, "step_")
     }
 

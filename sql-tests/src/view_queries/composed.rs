@@ -53,20 +53,20 @@ impl Query<'_> {
             }
             5 => {
                 let sets = self.dice.pick(&["ROLLUP", "CUBE"]);
-                (self.aggregates(false), format!("GROUP BY {sets} ({positions})"))
+                (self.aggregates(), format!("GROUP BY {sets} ({positions})"))
             }
             6 => {
                 let hidden = self.column(&|_| true).0;
-                (self.aggregates(true), format!("GROUP BY {positions}, {hidden}"))
+                (self.aggregates(), format!("GROUP BY {positions}, {hidden}"))
             }
-            7 => (self.aggregates(true), format!("GROUP BY {positions} {}", self.limit())),
+            7 => (self.aggregates(), format!("GROUP BY {positions} {}", self.limit())),
             8 => (self.keys("a", 1), self.limit()),
             9 => {
                 let operator = self.dice.pick(&["INTERSECT", "INTERSECT ALL", "EXCEPT", "EXCEPT ALL"]);
                 let condition = self.condition();
                 return (format!("SELECT {keys} {from} {operator} SELECT {keys} {tables} WHERE {condition}"), columns);
             }
-            _ => (self.aggregates(true), format!("GROUP BY {positions}")),
+            _ => (self.aggregates(), format!("GROUP BY {positions}")),
         };
         columns.extend(more.1);
         (format!("SELECT {keys}, {} {from} {clauses}", more.0), columns)
@@ -138,7 +138,7 @@ impl Query<'_> {
     fn subquery_value(&mut self, level: u64) -> (String, Fill) {
         let is_first = self.dice.chance(25);
         let (from, (value, fill)) =
-            self.subquery(level, |query| if is_first { query.column(&|_| true) } else { query.aggregate(false) });
+            self.subquery(level, |query| if is_first { query.column(&|_| true) } else { query.aggregate() });
         (format!("(SELECT {value} {from}{})", if is_first { " ORDER BY 1 DESC LIMIT 1" } else { "" }), fill)
     }
 

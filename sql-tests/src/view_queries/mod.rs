@@ -136,17 +136,17 @@ pub fn query(dice: &mut Dice, relations: &[Relation], joins: u64) -> (String, Ve
             (format!("SELECT {distinct}{list} {from}"), columns)
         }
         3 => {
-            let (sums, columns) = query.aggregates(false);
+            let (sums, columns) = query.aggregates();
             (format!("SELECT {sums} {from}"), columns)
         }
         _ => {
             let (keys, mut columns) = query.keys("r", 2);
             let by = if query.dice.chance(70) { "ALL" } else { ["1", "1, 2"][columns.len() - 1] };
-            let (sums, more) = query.aggregates(true);
+            let (sums, more) = query.aggregates();
             columns.extend(more);
             let having = match query.dice.below(10) {
                 0 => " HAVING count(*) > 1".to_string(),
-                1 => format!(" HAVING {} IS NOT NULL", query.aggregate(true).0),
+                1 => format!(" HAVING {} IS NOT NULL", query.aggregate().0),
                 // Tables that are views have a column of that name too. DuckDB refuses it if two of
                 // them do.
                 2 if query
@@ -242,6 +242,10 @@ impl Query<'_> {
         let (column, fill) = self.column(&|_| true);
         let value = fill.value(self.dice);
         match self.dice.below(4) {
+            // The bound reads the clock, but stays among the days of the rows.
+            0 | 1 if fill == Fill::Day => {
+                format!("{column}::{} >= least(current_date, {value}::DATE)", self.dice.pick(&["DATE", "TIMESTAMP"]))
+            }
             0 => format!("{column} IS NULL"),
             1 => format!("{column} IS DISTINCT FROM {value}"),
             2 => format!("({column} >= {value} OR {column} IS NULL)"),
@@ -264,9 +268,9 @@ impl Query<'_> {
         })
     }
 
-    fn aggregates(&mut self, grouped: bool) -> (String, Vec<(String, Fill)>) {
+    fn aggregates(&mut self) -> (String, Vec<(String, Fill)>) {
         let count = 1 + self.dice.below(3);
-        self.list("a", count, &mut |query| query.aggregate(grouped))
+        self.list("a", count, &mut Query::aggregate)
     }
 
     fn list(
@@ -281,12 +285,11 @@ impl Query<'_> {
         (texts, items.iter().enumerate().map(|(at, (_, fill))| (format!("{name}{at}"), *fill)).collect())
     }
 
-    fn aggregate(&mut self, grouped: bool) -> (String, Fill) {
+    fn aggregate(&mut self) -> (String, Fill) {
         let (any, of_any) = self.column(&|_| true);
         let (exact, of_exact) = self.column(&Fill::is_exact);
         let (number, of_number) = self.column(&Fill::is_number);
-        // Without groups, only what adds up is followed.
-        match self.dice.below(if grouped { 13 } else { 10 }) {
+        match self.dice.below(19) {
             0 => ("count(*)".to_string(), Fill::Number),
             1 => (format!("count({any})"), Fill::Number),
             2 => (format!("sum({exact})"), of_exact),
@@ -299,6 +302,13 @@ impl Query<'_> {
             9 => (format!("count(DISTINCT {any})"), Fill::Number),
             10 => (format!("string_agg(CAST({any} AS VARCHAR), ',' ORDER BY CAST({any} AS VARCHAR))"), Fill::Text),
             11 => (format!("median({number})"), Fill::Fraction),
+            12 => (format!("count(DISTINCT {any}) FILTER ({})", self.condition()), Fill::Number),
+            13 => (format!("count_if({})", self.condition()), Fill::Number),
+            14 => (format!("{}({})::BIGINT", self.dice.pick(&["bool_and", "bool_or"]), self.condition()), Fill::Number),
+            15 => (format!("quantile_disc({number}, 0.9)"), of_number),
+            // The last digits of a deviation depend on the order of the rows.
+            16 => (format!("round(stddev({exact} % 100) * pi(), 5)"), Fill::Fraction),
+            17 => (format!("arg_max({any}, ({number}, {any}))"), of_any),
             _ => (format!("sum({exact}) / count(*)"), Fill::Fraction),
         }
     }

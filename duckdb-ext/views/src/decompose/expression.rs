@@ -60,6 +60,10 @@ impl Expr {
         matches!(self, Expr::Call { operator: Operator::Window { .. }, .. })
     }
 
+    pub fn reads_clock(&self) -> bool {
+        self.contains(&|value| value.is(Operator::Clock))
+    }
+
     pub fn is_subquery(&self) -> bool {
         matches!(self, Expr::Subquery(_))
     }

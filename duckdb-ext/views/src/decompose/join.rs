@@ -11,6 +11,8 @@ use maniac_model::sql::{Joined, Sql, ident, sql};
 pub struct Source {
     pub id: usize,
     pub relation: Relation,
+    /// The arguments, if the relation is a table function.
+    pub arguments: Vec<Expr>,
     /// The number of leading columns that are unique together, if known.
     pub unique_columns: Option<usize>,
     /// The conditions of a LEFT JOIN. `None` for an inner join.
@@ -36,7 +38,7 @@ pub struct Rows {
 
 impl Source {
     pub fn new(id: usize, relation: Relation) -> Source {
-        Source { id, relation, unique_columns: None, on: None, is_subquery: false }
+        Source { id, relation, arguments: Vec::new(), unique_columns: None, on: None, is_subquery: false }
     }
 
     /// Returns all columns of this source alone.
@@ -143,7 +145,7 @@ impl Join {
         let listed = self.print_all(columns)?.into_iter().enumerate().map(|(index, text)| sql!("{text} AS c{index}"));
         let mut query = sql!("SELECT {} FROM ", listed.joined(", "));
         for (position, source) in self.sources.iter().enumerate() {
-            let table = sql!("{} AS _t{position}", ident(&source.relation.name));
+            let table = self.print_source(position, &ident(&source.relation.name))?;
             query.push(match &source.on {
                 _ if position == 0 => table,
                 None => sql!(" CROSS JOIN {table}"),
@@ -154,10 +156,21 @@ impl Join {
     }
 
     /// Prints a FROM clause that has the columns of the join and no rows, for finding types.
-    pub fn empty_input(&self) -> Sql {
-        let sources = self.sources.iter().enumerate();
-        let tables = sources
-            .map(|(position, source)| sql!(", {} AS _t{position}", source.relation.from.clone().unwrap_or_default()));
-        sql!("FROM (SELECT 1){} WHERE false", tables.collect::<Sql>())
+    pub fn empty_input(&self) -> PlanResult<Sql> {
+        let mut from = Sql::new("FROM (SELECT 1)");
+        for (position, source) in self.sources.iter().enumerate() {
+            from.push(sql!(", {}", self.print_source(position, &source.relation.from.clone().unwrap_or_default())?));
+        }
+        Ok(sql!("{from} WHERE false"))
+    }
+
+    /// Prints a FROM item: the source's table function, or else `table`.
+    fn print_source(&self, position: usize, table: &Sql) -> PlanResult<Sql> {
+        let Source { relation: Relation { name, columns, .. }, arguments, .. } = &self.sources[position];
+        if arguments.is_empty() {
+            return Ok(sql!("{table} AS _t{position}"));
+        }
+        let columns = columns.iter().map(|column| ident(column)).joined(", ");
+        Ok(sql!("{}({}) AS _t{position}({columns})", ident(name), self.print_all(arguments)?.iter().joined(", ")))
     }
 }

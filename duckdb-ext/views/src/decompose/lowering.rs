@@ -3,15 +3,17 @@
 
 use std::mem::take;
 
+use super::aggregate_call::{AggregateCall, aggregate};
 use super::correlated::{Correlated, Link};
-use super::join::{Join, Rows};
+use super::join::{Join, Rows, Source};
 use super::query::{
     ColumnId, Definitions, Expr, Grouping, Input, JoinKind, Limit, Operator, Select, SetOperator, define, expanding,
 };
-use super::steps::Steps;
+use super::steps::{Freedom, Steps};
+use super::time_window;
 use crate::parse::error::{PlanResult, refuse};
 use crate::parse::select::PLACEHOLDER;
-use crate::parse::source::Size;
+use crate::parse::source::{Relation, Size};
 use maniac_model::sql::{Joined, Sql, sql};
 
 /// The aggregates that are accepted over sorted rows without an ORDER BY of their own.
@@ -81,6 +83,14 @@ impl Lowering<'_> {
             Input::Nothing => return Ok(()),
             Input::Table { id, name } => (id, self.steps.table(id, &name)?.rows()),
             Input::Constant { id, query } => (id, self.steps.constant(query, Size::Groups)?.rows()),
+            Input::Function { .. } if join.sources.is_empty() => {
+                return refuse("an outer join with a table function over a column is not incremental");
+            }
+            Input::Function { id, name, mut arguments, columns } => {
+                arguments.iter_mut().for_each(|argument| argument.rewrite(&mut expanding(definitions)));
+                let relation = Relation { name, columns, from: None, size: Size::Table };
+                (id, Source { arguments, ..Source::new(id, relation) }.rows())
+            }
             Input::SetOperation { id, operator, is_all, inputs } => (id, self.set_operation(operator, is_all, inputs)?),
             Input::Subquery { id, mut select } => {
                 select.rewrite(&mut expanding(definitions));
@@ -240,7 +250,8 @@ impl Lowering<'_> {
             return refuse("a correlated total with a window function, OFFSET or grouping sets is not incremental");
         }
         if matches!(&sets[..], [only] if !only.is_empty()) {
-            let is_later = |value: &Expr| value.is_subquery() || value.is(Operator::Grouping);
+            let is_later =
+                |value: &Expr| value.is_subquery() || value.is(Operator::Grouping) || value.is(Operator::Clock);
             (select.having, having) = take(&mut select.having).into_iter().partition(|value| value.contains(&is_later));
             having.iter_mut().for_each(|value| value.rewrite(&mut expanding(&define(id, keys.clone()).collect())));
         }
@@ -278,15 +289,15 @@ impl Lowering<'_> {
     /// Returns `keys` and then `aggregates` for each group. Without keys, a DISTINCT aggregate gets
     /// a step for its distinct values, because recomputing its one group would read the table.
     pub fn aggregate(&mut self, join: &Join, keys: &[Expr], aggregates: &[Expr], having: &[Expr]) -> PlanResult<Rows> {
-        let without_distinct = |aggregate: &Expr| match aggregate {
-            Expr::Call { template, arguments, .. } if arguments.len() == 1 && template.contains("(DISTINCT ") => {
-                Some(Sql::unchecked(template.replacen("(DISTINCT ", "(", 1)))
-            }
-            _ => None,
-        };
-        let (distinct, others): (Vec<Expr>, Vec<Expr>) =
-            aggregates.iter().cloned().partition(|call| without_distinct(call).is_some());
-        if !keys.is_empty() || distinct.is_empty() {
+        if let Some(rows) = time_window::split(&mut self.steps, join, keys, aggregates, having)? {
+            return Ok(rows);
+        }
+        let as_distinct = |call| AggregateCall::of(call).filter(|call| call.is_distinct);
+        let others: Vec<Expr> = aggregates.iter().filter(|call| as_distinct(*call).is_none()).cloned().collect();
+        let is_recomputed = |call: &Expr| AggregateCall::of(call).is_none_or(|call| call.kind().is_none());
+        let scans_anyway = self.steps.freedom != Freedom::None && others.iter().any(is_recomputed)
+            || join.filter.iter().any(Expr::reads_clock);
+        if !keys.is_empty() || others.len() == aggregates.len() || scans_anyway {
             return self.steps.aggregate(join, keys, aggregates, having);
         }
         let mut result = Rows { join: Join::default(), columns: aggregates.to_vec() };
@@ -297,11 +308,13 @@ impl Lowering<'_> {
         if !others.is_empty() {
             add(&others, self.steps.aggregate(join, &[], &others, &[])?);
         }
-        for call in distinct {
-            let values = self.steps.aggregate(join, call.arguments(), &[], &[])?;
-            let template = without_distinct(&call).unwrap_or_default();
-            let plain = Expr::Call { operator: Operator::Aggregate, template, arguments: values.columns };
-            add(&[call], self.steps.aggregate(&values.join, &[], &[plain], &[])?);
+        for call in aggregates {
+            let Some(AggregateCall { name, value, filter, .. }) = as_distinct(call) else { continue };
+            let mut join = join.clone();
+            join.filter.extend(filter.cloned());
+            let values = self.steps.aggregate(&join, value.cloned().as_slice(), &[], &[])?;
+            let plain = aggregate(name, values.columns.first(), None);
+            add(std::slice::from_ref(call), self.steps.aggregate(&values.join, &[], &[plain], &[])?);
         }
         Ok(result)
     }

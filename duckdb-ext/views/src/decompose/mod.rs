@@ -9,6 +9,7 @@
 //!
 //! See docs/design/095-composed-views.md.
 
+mod aggregate_call;
 mod binder;
 mod correlated;
 mod expression;
@@ -18,6 +19,7 @@ mod namespace;
 mod query;
 mod steps;
 mod subquery;
+mod time_window;
 
 use serde_json::Value as Json;
 
@@ -27,16 +29,23 @@ use crate::plan::graph::Graph;
 use crate::plan::planner::Planner;
 use binder::Binder;
 use lowering::Lowering;
+pub use steps::Freedom;
 use steps::Steps;
 
 /// Decomposes `statement`, whose result has `columns`. The names of the steps begin with `prefix`.
-pub fn decompose(planner: &Planner<'_>, statement: &Json, columns: &[Column], prefix: &str) -> PlanResult<Graph> {
-    let mut binder = Binder::new(planner);
+pub fn decompose(
+    planner: &Planner<'_>,
+    statement: &Json,
+    columns: &[Column],
+    prefix: &str,
+    freedom: Freedom,
+) -> PlanResult<Graph> {
+    let mut binder = Binder::new(planner, freedom == Freedom::ReadClock);
     let (select, _) = binder.query(&statement["node"])?;
     if select.columns.len() != columns.len() {
         return refuse("an expression that makes columns of its own is not incremental: name each");
     }
-    let mut lowering = Lowering { steps: Steps::new(planner, prefix, binder.relation_count()) };
+    let mut lowering = Lowering { steps: Steps::new(planner, prefix, binder.relation_count(), freedom) };
     let rows = lowering.query(select)?;
     lowering.steps.finish(rows)
 }

@@ -44,6 +44,13 @@ pub enum Input {
         id: usize,
         query: Sql,
     },
+    /// A table function over the columns of earlier items, or of an enclosing query.
+    Function {
+        id: usize,
+        name: String,
+        arguments: Vec<Expr>,
+        columns: Vec<String>,
+    },
     Subquery {
         id: usize,
         select: Box<Select>,
@@ -135,6 +142,8 @@ pub enum Operator {
     Collate,
     Unnest,
     Lambda,
+    /// Reads the current time.
+    Clock,
     Other,
 }
 
@@ -217,6 +226,9 @@ impl Input {
     pub fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
         match self {
             Input::Nothing | Input::Table { .. } | Input::Constant { .. } => {}
+            Input::Function { arguments, .. } => {
+                arguments.iter_mut().for_each(|argument| argument.rewrite(replacement))
+            }
             Input::Subquery { select, .. } => select.rewrite(replacement),
             Input::SetOperation { inputs, .. } => inputs.iter_mut().for_each(|select| select.rewrite(replacement)),
             Input::Join { left, right, on, .. } => {

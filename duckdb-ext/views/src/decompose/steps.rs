@@ -5,17 +5,32 @@ use std::sync::Arc;
 use super::join::{Join, Rows, Source};
 use super::query::{Expr, Operator, SortKey};
 use crate::parse::error::{PlanError, PlanResult, refuse};
+use crate::parse::functions::{calls, is_clock};
+use crate::parse::references::tables_in;
 use crate::parse::select::{PLACEHOLDER, STORED_COLLATION};
 use crate::parse::source::{Relation, Size};
+use crate::parse::tree::columns;
 use crate::plan::graph::{Graph, HiddenStep, Projection};
 use crate::plan::planner::Planner;
-use crate::plan::step_plan::{Class, Cost, Shape, StepPlan, substitute_tables};
+use crate::plan::step_plan::{Class, Cost, RUNS_ON_READ, Shape, StepPlan, substitute_tables};
 use maniac_model::sql::{Joined, Sql, literal, sql};
 
 /// Each step costs a few statements in every batch that reaches it.
 const MAX_STEPS: usize = 200;
 
+/// The steps that a view may have besides incremental ones. Each level includes the earlier ones.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Freedom {
+    /// The view has a refresh interval, which takes the place of such steps.
+    None,
+    /// An aggregate without GROUP BY may be recomputed from whole tables.
+    ScanTables,
+    /// A step may depend on the current time. It then runs when the view is read.
+    ReadClock,
+}
+
 pub struct Steps<'p> {
+    pub freedom: Freedom,
     planner: &'p Planner<'p>,
     prefix: &'p str,
     /// The planner's relations, and then one for each step.
@@ -26,8 +41,8 @@ pub struct Steps<'p> {
 
 impl<'p> Steps<'p> {
     /// `next_relation` is the first relation number that the binder has not used.
-    pub fn new(planner: &'p Planner<'p>, prefix: &'p str, next_relation: usize) -> Steps<'p> {
-        Steps { planner, prefix, relations: planner.relations.to_vec(), list: Vec::new(), next_relation }
+    pub fn new(planner: &'p Planner<'p>, prefix: &'p str, next_relation: usize, freedom: Freedom) -> Steps<'p> {
+        Steps { freedom, planner, prefix, relations: planner.relations.to_vec(), list: Vec::new(), next_relation }
     }
 
     pub fn table(&self, id: usize, name: &str) -> PlanResult<Source> {
@@ -49,7 +64,15 @@ impl<'p> Steps<'p> {
             return refuse(format!("the query needs more than {MAX_STEPS} steps: make views of its parts"));
         }
         if index == self.list.len() {
-            let plan = plan(&Planner { relations: &self.relations, ..*self.planner }, &query);
+            let planner = Planner { relations: &self.relations, ..*self.planner };
+            let plan = match self.freedom == Freedom::ReadClock && self.reads_clock(&query)? {
+                true => planner.whole(&query).map(|plan| StepPlan {
+                    class: Class::Query,
+                    reason: RUNS_ON_READ.to_string(),
+                    ..plan
+                }),
+                false => plan(&planner, &query),
+            };
             // An offset would refer to the text of the step.
             let plan = plan.map_err(|error| PlanError { offset: None, is_final: false, ..error })?;
             let name = format!("{}{}", self.prefix, index + 1);
@@ -58,6 +81,17 @@ impl<'p> Steps<'p> {
         }
         self.next_relation += 1;
         Ok(Source::new(self.next_relation - 1, self.relations[self.planner.relations.len() + index].clone()))
+    }
+
+    /// Returns true if a query depends on the current time, directly or through its inputs.
+    fn reads_clock(&self, query: &Sql) -> PlanResult<bool> {
+        let tree = self.planner.parser.read(query)?;
+        let runs_on_read = |name: &str| {
+            self.planner.clock_views.contains(&name)
+                || self.list.iter().any(|step| step.name == name && step.plan.class == Class::Query)
+        };
+        Ok(calls(&tree).chain(columns(&tree)).any(is_clock)
+            || tables_in(&tree).iter().any(|input| runs_on_read(&input.table)))
     }
 
     /// Stores the result of a query that reads no table.
@@ -102,9 +136,10 @@ impl<'p> Steps<'p> {
         }
         let positions = if keys.is_empty() { Sql::new("()") } else { (1..=keys.len()).joined(", ") };
         let query = sql!("{} GROUP BY {positions}{}", join.select(&columns)?, join.print_conditions("HAVING", having)?);
+        let freedom = self.freedom;
         let source = self.add(query, if keys.is_empty() { Size::OneRow } else { Size::Groups }, |planner, query| {
             let plan = planner.step(query)?;
-            if plan.class == Class::Whole {
+            if plan.class == Class::Whole && freedom == Freedom::None {
                 check_recomputable(&join, &plan.reason)?;
             }
             Ok(plan)
@@ -179,7 +214,7 @@ impl<'p> Steps<'p> {
 
     /// Returns the DuckDB types of expressions.
     pub fn types(&self, join: &Join, values: &[Expr]) -> PlanResult<Vec<Sql>> {
-        let query = sql!("SELECT {} {}", join.print_all(values)?.iter().joined(", "), join.empty_input());
+        let query = sql!("SELECT {} {}", join.print_all(values)?.iter().joined(", "), join.empty_input()?);
         let columns = self.planner.describe(&query).map_err(|error| PlanError { is_final: false, ..error })?;
         Ok(columns.into_iter().map(|column| column.data_type).collect())
     }
@@ -187,7 +222,7 @@ impl<'p> Steps<'p> {
     /// Returns the value of an aggregate over no rows, or `None` if that is NULL.
     pub fn empty_value(&self, join: &Join, aggregate: &Expr) -> PlanResult<Option<Expr>> {
         let value =
-            self.planner.executor.value(&sql!("SELECT {}::VARCHAR {}", join.print(aggregate)?, join.empty_input()))?;
+            self.planner.executor.value(&sql!("SELECT {}::VARCHAR {}", join.print(aggregate)?, join.empty_input()?))?;
         let typed = |value: String| {
             Ok(Expr::literal(literal(&value)).cast(&self.types(join, std::slice::from_ref(aggregate))?[0]))
         };
@@ -223,7 +258,13 @@ impl<'p> Steps<'p> {
             columns: join.print_all(&columns)?,
             order: join.print_order(&order)?,
         };
-        Ok(Graph { steps: self.list, projection, size: relation.size })
+        let runs_on_read = |step: &HiddenStep| step.plan.class == Class::Query;
+        let is_stored = !self.list.last().is_some_and(runs_on_read);
+        let (mut on_read, steps): (Vec<_>, _) = self.list.into_iter().partition(runs_on_read);
+        if is_stored {
+            on_read.clear();
+        }
+        Ok(Graph { steps, on_read, projection, size: relation.size })
     }
 }
 

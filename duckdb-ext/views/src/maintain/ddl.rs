@@ -100,7 +100,11 @@ impl MaterializedViews {
                 ViewState::Failed(reason) | ViewState::Stopped(reason) => reason.clone(),
                 _ => plan.map_or(String::new(), |plan| plan.reason.clone()),
             };
-            let has_float_sums = view.steps.iter().any(|step| step.plan.has_float_sums());
+            // DuckDB's threads add the values of a large group in no fixed order.
+            let may_round = |step: &Step| {
+                step.plan.has_float_sums() || step.plan.class == Class::Whole && step.plan.keys().is_empty()
+            };
+            let has_float_sums = view.reads_clock() || view.steps.iter().any(may_round);
             let floats = plan.iter().flat_map(|plan| &plan.columns).filter(|column| is_float(&column.data_type));
             MaterializedView {
                 name: view.name.clone(),

@@ -45,7 +45,9 @@ impl MaterializedViews {
                 }];
             }
         };
-        let steps = plan.steps(NAME);
+        let mut steps = plan.steps(NAME);
+        let stored_count = steps.len();
+        steps.extend(plan.graph.iter().flat_map(|graph| &graph.on_read).map(|step| (step.name.as_str(), &step.plan)));
         let views = self.list.iter().filter_map(|view| Some(view.plan.as_ref()?.as_table(&view.name)));
         let stored = views.chain(steps.iter().map(|(name, step)| step.as_table(name))).map(Arc::new);
         let inputs: Vec<_> = with_histories(connection, tables).into_iter().chain(stored).collect();
@@ -56,7 +58,8 @@ impl MaterializedViews {
         let explained = steps.iter().enumerate().map(|(index, (name, step))| {
             let (rows, changes) = (Statements { target, name, plan: step }, pending_delta(0, index));
             let mut phases = vec![("made".to_string(), rows.creation())];
-            if let Some(output) = plan.output(NAME, target).filter(|_| plan.graph.is_some() && index + 1 == steps.len())
+            if let Some(output) =
+                plan.output(NAME, target).filter(|_| plan.graph.is_some() && index + 1 == stored_count)
             {
                 phases[0].1.push(sql!("CREATE VIEW {} AS {output}", target.table(NAME)));
             }
@@ -65,11 +68,17 @@ impl MaterializedViews {
                 phases.push((format!("{} changes", label(&table.name)), propagation));
             }
             phases.push(("end of a batch".to_string(), rows.explain_update(&changes)));
+            if step.class == Class::Query {
+                phases = vec![(
+                    "each read".to_string(),
+                    vec![substitute_tables(&step.query, &|index| ident(&step.reads[index]))],
+                )];
+            }
             let statements =
                 phases.into_iter().flat_map(|(phase, list)| list.into_iter().map(move |sql| (phase.clone(), sql)));
             PlannedStep {
                 class: Some(step.class),
-                cost: Some(step.cost),
+                cost: Some(step.cost).filter(|_| step.class != Class::Query),
                 reason: step.reason.clone(),
                 query: Some(substitute_tables(&step.query, &|index| ident(&label(&step.reads[index])))),
                 statements: statements.collect(),

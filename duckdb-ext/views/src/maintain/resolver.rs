@@ -10,6 +10,7 @@ use crate::parse::functions::Functions;
 use crate::parse::parser::Parser;
 use crate::parse::source::{Relation, Size};
 use crate::plan::planner::Planner;
+use crate::plan::step_plan::Class;
 use crate::plan::view_plan::{Mode, ViewPlan};
 use maniac_model::schema::{MirrorTable, Tables};
 use maniac_sink::Connection;
@@ -50,6 +51,8 @@ impl Resolver {
         let relations: Vec<Relation> =
             with_histories(connection, tables).iter().map(of_table).chain(readable.iter().map(of_view)).collect();
         let later_views: Vec<&str> = all.iter().map(|view| view.name.as_str()).collect();
+        let clock_views: Vec<&str> =
+            readable.iter().filter(|view| view.reads_clock()).map(|view| view.name.as_str()).collect();
         let (executor, functions) = (session, &self.functions);
         let planner = Planner {
             executor,
@@ -58,6 +61,7 @@ impl Resolver {
             functions,
             relations: &relations,
             later_views: &later_views,
+            clock_views: &clock_views,
         };
         let sql = self.renames.apply(connection, request.sql, |name| {
             relations.iter().any(|relation| relation.name.eq_ignore_ascii_case(name))
@@ -66,10 +70,11 @@ impl Resolver {
         if request.mode() == Mode::Query {
             return Ok(plan);
         }
-        let unsupported = plan.steps(request.name).into_iter().find_map(|(_, step)| step.unsupported_type(target));
+        let mut stored = plan.steps(request.name).into_iter().filter(|(_, step)| step.class != Class::Query);
+        let unsupported = stored.find_map(|(_, step)| step.unsupported_type(target));
         let unreadable =
             readable.iter().filter(|view| plan.definition.reads(&view.name)).find_map(|view @ View { name, .. }| {
-                if !view.stores_rows() {
+                if view.request().mode() == Mode::Query {
                     return Some(format!(
                         "it reads {name}, which stores no rows: make that one with maniac_view first"
                     ));

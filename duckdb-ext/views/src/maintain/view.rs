@@ -143,7 +143,12 @@ impl View {
     }
 
     pub fn stores_rows(&self) -> bool {
-        self.refresh != Some(ALWAYS)
+        self.refresh != Some(ALWAYS) && self.plan.as_ref().is_none_or(|plan| plan.definition.class != Class::Query)
+    }
+
+    /// Returns true if the rows depend on the time at which they are read.
+    pub fn reads_clock(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.reads_clock)
     }
 
     pub fn is_named(&self, name: &str) -> bool {
@@ -156,7 +161,10 @@ impl View {
 
     /// Returns true if changes of `table` are applied to this view incrementally.
     pub fn is_incremental_over(&self, table: &str) -> bool {
-        self.state == ViewState::Live && self.reads(table) && !self.is_whole()
+        // A table that only the readers of the view scan needs no delta.
+        let graph = self.plan.as_ref().and_then(|plan| plan.graph.as_ref());
+        let is_stored = graph.is_none_or(|graph| graph.steps.iter().any(|step| step.plan.reads(table)));
+        self.state == ViewState::Live && self.reads(table) && is_stored && !self.is_whole()
     }
 
     /// Notes that rows which the view reads have changed.

@@ -22,8 +22,17 @@ pub enum FunctionKind {
     Macro,
 }
 
-/// Built-in macros that are known to be deterministic.
-const DETERMINISTIC_MACROS: [&str; 3] = ["nullif", "split_part", "fdiv"];
+/// Built-in macros that compute one value from their arguments alone.
+const SCALAR_MACROS: &str = "array_append array_pop_back array_pop_front array_prepend array_push_back array_push_front \
+    array_reverse array_to_string array_to_string_comma_default date_add days_in_month fdiv fmod json list_append \
+    list_avg list_bool_and list_bool_or list_count list_first list_last list_max list_median list_min list_prepend \
+    list_reverse list_string_agg list_sum map_contains_entry map_contains_value md5_number_lower md5_number_upper \
+    nullif round_even roundbankers split_part";
+/// Built-in macros that aggregate their arguments.
+const AGGREGATE_MACROS: &str = "geomean geometric_mean json_group_array json_group_object wavg weighted_avg";
+/// Functions that depend on the start of the transaction. `age` does so with one argument.
+const CLOCK_FUNCTIONS: &str = "age ago current_date current_localtime current_localtimestamp current_time \
+    current_timestamp get_current_time get_current_timestamp localtime localtimestamp now today transaction_timestamp";
 /// Table functions that depend only on their arguments.
 const PURE_TABLE_FUNCTIONS: [&str; 3] = ["json_each", "json_tree", "unnest"];
 /// Functions that depend on the session, although DuckDB 1.5 lists them as consistent.
@@ -67,7 +76,8 @@ impl Functions {
             Ok([Some(name), Some(kind), lambda]) => {
                 let kind = match kind.as_str() {
                     "aggregate" => FunctionKind::Aggregate,
-                    "macro" if !DETERMINISTIC_MACROS.contains(&name.as_str()) => FunctionKind::Macro,
+                    "macro" if is_among(&name, AGGREGATE_MACROS) => FunctionKind::Aggregate,
+                    "macro" if !is_among(&name, SCALAR_MACROS) => FunctionKind::Macro,
                     "volatile" if !PURE_TABLE_FUNCTIONS.contains(&name.as_str()) => FunctionKind::Volatile,
                     _ if SESSION_FUNCTIONS.contains(&name.as_str()) => FunctionKind::Volatile,
                     _ => lambda
@@ -105,9 +115,15 @@ impl Functions {
 }
 
 /// Rejects calls of volatile functions and macros. A bare name such as `current_date` counts as a
-/// call unless a table has a column of that name.
-pub fn check_functions(functions: &Functions, is_column: &dyn Fn(&str) -> bool, tree: &Json) -> PlanResult<()> {
+/// call unless a table has a column of that name. With `allows_clock`, the current time is accepted.
+pub fn check_functions(
+    functions: &Functions,
+    is_column: &dyn Fn(&str) -> bool,
+    allows_clock: bool,
+    tree: &Json,
+) -> PlanResult<()> {
     let refuse = |name: &str, node: &Json| match functions.kind(name, arguments(node).len()) {
+        _ if allows_clock && is_clock(node) => Ok(()),
         Some(FunctionKind::Volatile) => Err(PlanError::not_incremental(format!("{name} is not deterministic"), node)),
         Some(FunctionKind::Macro) => {
             Err(PlanError::not_incremental(format!("{name} is a macro: replace it with its definition"), node))
@@ -120,6 +136,34 @@ pub fn check_functions(functions: &Functions, is_column: &dyn Fn(&str) -> bool, 
         [Json::String(name)] if is_function(name) => refuse(name, node),
         _ => Ok(()),
     })
+}
+
+fn is_among(name: &str, names: &str) -> bool {
+    names.split(' ').any(|known| known.eq_ignore_ascii_case(name))
+}
+
+/// Returns true for a call that reads the current time, and for a bare name that may be one.
+pub fn is_clock(node: &Json) -> bool {
+    match items(node, "column_names") {
+        [Json::String(name)] => {
+            KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str()) && is_among(name, CLOCK_FUNCTIONS)
+        }
+        _ => is_among(text(node, "function_name"), CLOCK_FUNCTIONS) && arguments(node).len() < 2,
+    }
+}
+
+/// Returns the columns of a table function in FROM, if it can be joined to each row before it.
+/// Versions of DuckDB name a single column differently, so that needs an alias.
+pub fn lateral_columns(node: &Json) -> Option<Vec<String>> {
+    const JSON_COLUMNS: [&str; 8] = ["key", "value", "type", "atom", "id", "parent", "fullkey", "path"];
+    let (call, aliases) = (&node["function"], items(node, "column_name_alias"));
+    let others = match (text(call, "function_name"), arguments(call).len(), aliases.len()) {
+        _ if text(node, "with_ordinality") == "WITH_ORDINALITY" || !node["sample"].is_null() => return None,
+        ("json_each" | "json_tree", _, named) => JSON_COLUMNS.get(named..)?,
+        ("unnest", 1, 1) | ("range" | "generate_series", _, 1) => &[],
+        _ => return None,
+    };
+    Some(aliases.iter().filter_map(Json::as_str).chain(others.iter().copied()).map(str::to_string).collect())
 }
 
 /// Returns all function calls in a tree.

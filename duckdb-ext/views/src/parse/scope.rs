@@ -69,7 +69,8 @@ impl<'f> Scope<'f> {
         let using = self.merged.iter().map(|(_, left, right)| (*left, *right));
         let edges: Vec<_> =
             conditions.iter().flat_map(|condition| self.equated_sources(condition)).chain(using).collect();
-        let mut reached = vec![0];
+        let mut reached: Vec<usize> =
+            (0..self.sources.len()).filter(|index| *index == 0 || self.sources[*index].is_function()).collect();
         while let Some((a, b)) = edges.iter().find(|(a, b)| reached.contains(a) != reached.contains(b)) {
             reached.push(if reached.contains(a) { *b } else { *a });
         }

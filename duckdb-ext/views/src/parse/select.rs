@@ -7,7 +7,7 @@
 use serde_json::Value as Json;
 
 use super::error::{PlanError, PlanResult};
-use super::functions::Functions;
+use super::functions::{Functions, lateral_columns};
 use super::parser::Parser;
 use super::scope::{Groups, Scope};
 use super::source::{Equality, OuterJoin, Relation, Size, Source};
@@ -125,6 +125,7 @@ impl Reader<'_> {
     fn join(&mut self, parser: &Parser<'_>, node: &mut Json) -> PlanResult<()> {
         match text(node, "type") {
             "BASE_TABLE" => self.source(node),
+            "TABLE_FUNCTION" => self.function(node),
             "JOIN" => {
                 let plain = matches!(text(node, "ref_type"), "REGULAR" | "CROSS");
                 let left_join = text(node, "join_type") == "LEFT";
@@ -160,6 +161,19 @@ impl Reader<'_> {
             }
             _ => Err(PlanError::needs_steps()),
         }
+    }
+
+    /// Records a table function that reads the sources before it.
+    fn function(&mut self, node: &mut Json) -> PlanResult<()> {
+        let columns = lateral_columns(node).ok_or_else(PlanError::needs_steps)?;
+        self.scope.check(&mut node["function"])?;
+        let alias = text(node, "alias").to_string();
+        if alias.is_empty() || self.scope.sources_of(&node["function"]).is_empty() {
+            return Err(PlanError::needs_steps());
+        }
+        self.scope.sources.push(Source { table: String::new(), alias, outer_join: None });
+        self.scope.tables.push(Relation { name: String::new(), columns, from: None, size: Size::Table });
+        Ok(())
     }
 
     fn source(&mut self, node: &mut Json) -> PlanResult<()> {

@@ -8,6 +8,19 @@ use crate::parse::functions::Functions;
 use crate::parse::tree::{arguments, column, has_unnamed_field, normalized, text};
 use maniac_model::sql::Sql;
 
+/// Classifies an aggregate with this number of arguments. Returns `None` if it is not additive.
+pub fn additive_kind(name: &str, arguments: usize) -> Option<AggregateKind> {
+    Some(match (name, arguments) {
+        ("count" | "count_star", 0) => AggregateKind::Rows,
+        ("count", 1) => AggregateKind::Count,
+        ("sum" | "count_if" | "countif", 1) => AggregateKind::Sum,
+        ("avg" | "mean", 1) => AggregateKind::Average,
+        ("min" | "bool_and", 1) => AggregateKind::Min,
+        ("max" | "bool_or", 1) => AggregateKind::Max,
+        _ => return None,
+    })
+}
+
 /// Collects the distinct aggregate calls of a query.
 pub struct Calls<'f> {
     functions: &'f Functions,
@@ -74,15 +87,7 @@ impl<'f> Calls<'f> {
         if tree["export_state"] == json!(true) {
             return Err(format!("the state of {name} is not additive"));
         }
-        let kind = match (name.as_str(), values.len()) {
-            ("count" | "count_star", 0) => AggregateKind::Rows,
-            ("count", 1) => AggregateKind::Count,
-            ("sum", 1) => AggregateKind::Sum,
-            ("avg" | "mean", 1) => AggregateKind::Average,
-            ("min", 1) => AggregateKind::Min,
-            ("max", 1) => AggregateKind::Max,
-            _ => return Err(format!("{name} is not additive")),
-        };
+        let kind = additive_kind(&name, values.len()).ok_or_else(|| format!("{name} is not additive"))?;
         let mut position = |argument: &Json| {
             let known = self.arguments.iter().position(|known| normalized(known) == normalized(argument));
             let index = known.unwrap_or_else(|| {

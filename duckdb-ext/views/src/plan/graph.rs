@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
-use super::step_plan::{Cost, StepPlan};
+use super::step_plan::{Cost, StepPlan, substitute_tables};
 use crate::parse::source::Size;
-use maniac_model::sql::Sql;
+use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_sink::Target;
 
 /// The steps of a composed view. Each reads only tables, views and earlier steps.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Graph {
     pub steps: Vec<HiddenStep>,
+    /// The steps that depend on the current time. They follow `steps`, and store no rows.
+    pub on_read: Vec<HiddenStep>,
     pub projection: Projection,
     /// The size of the last step.
     pub size: Size,
@@ -32,6 +35,19 @@ pub struct Projection {
 }
 
 impl Graph {
+    /// Returns the FROM item for the rows of the last step, in the view that users read.
+    pub fn result(&self, target: &Target) -> Option<Sql> {
+        let Some(last) = self.on_read.last() else { return Some(ident(&self.steps.last()?.name)) };
+        let table = |name: &str| match self.on_read.iter().any(|step| step.name == name) {
+            true => ident(name),
+            false => target.table_in_view(name),
+        };
+        let queries = self.on_read.iter().map(|HiddenStep { name, plan, .. }| {
+            sql!("{} AS ({})", ident(name), substitute_tables(&plan.query, &|index| table(&plan.reads[index])))
+        });
+        Some(sql!("(WITH {} FROM {})", queries.joined(", "), ident(&last.name)))
+    }
+
     /// Returns the highest cost of a step, and a description that names such a step.
     pub fn summary(&self) -> (Cost, String) {
         let count = if self.steps.len() == 1 { "1 step".to_string() } else { format!("{} steps", self.steps.len()) };

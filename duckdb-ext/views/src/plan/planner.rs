@@ -32,6 +32,8 @@ pub struct Planner<'p> {
     pub relations: &'p [Relation],
     /// The mirror's views that must not be read, because that could form a cycle.
     pub later_views: &'p [&'p str],
+    /// The views whose rows depend on the time at which they are read.
+    pub clock_views: &'p [&'p str],
 }
 
 /// The maintenance of a step.

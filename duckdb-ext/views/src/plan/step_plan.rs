@@ -19,6 +19,9 @@ use maniac_model::schema::{MirrorColumn, MirrorTable};
 use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
+/// The reason why a view or a step that depends on the current time has the class `Query`.
+pub const RUNS_ON_READ: &str = "it depends on the current time, so it stores no rows and runs each time it is read";
+
 /// The maintenance strategy of a view, as shown to users.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Class {

@@ -32,7 +32,8 @@ fn other_aggregates_recompute_their_groups() {
         "DELETE FROM \"db\".\"shop\".\"v\" AS v WHERE EXISTS (SELECT 1 FROM (SELECT 1 AS _maniac_one, \
          r0 AS _maniac_r0 FROM changes) WHERE _maniac_r0 IS NOT DISTINCT FROM v.\"region\")"
     );
-    assert!(!fixture.try_plan("SELECT median(weight) FROM orders", Mode::Incremental).unwrap_err().is_final);
+    let class = |mode| fixture.try_plan("SELECT median(weight) FROM orders", mode).unwrap().definition.class;
+    assert_eq!([Mode::Incremental, Mode::MayRefresh].map(class), [Class::Composed, Class::Whole]);
 }
 
 #[test]

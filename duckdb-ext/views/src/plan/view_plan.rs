@@ -7,9 +7,9 @@ use super::column::Column;
 use super::delta::{DELTA, WEIGHT};
 use super::graph::{Graph, Projection};
 use super::planner::Planner;
-use super::step_plan::{Class, StepPlan};
-use crate::decompose::decompose;
-use crate::parse::error::{PlanError, PlanResult};
+use super::step_plan::{Class, RUNS_ON_READ, StepPlan};
+use crate::decompose::{Freedom, decompose};
+use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::functions::{FunctionKind, calls, check_functions};
 use crate::parse::select::PLACEHOLDER;
 use crate::parse::source::{Relation, Size};
@@ -28,6 +28,8 @@ pub struct ViewPlan {
     pub graph: Option<Graph>,
     /// True if the result may change although no table of the mirror does.
     pub is_volatile: bool,
+    /// True if each read evaluates the current time. Such a view has no delta for other views.
+    pub reads_clock: bool,
     /// True if a refresh must replace all rows, because a difference would lose their order, or
     /// miss a change between texts that are equal under a collation.
     pub replaces_all: bool,
@@ -61,7 +63,12 @@ impl ViewPlan {
             planner.relations.iter().any(|relation| relation.has(name))
                 || aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
         };
-        let is_volatile = foreign.is_some() || check_functions(planner.functions, &|_| false, &statement).is_err();
+        let check = |allows_clock| check_functions(planner.functions, &is_column, allows_clock, &statement);
+        let clock_view = planner.clock_views.iter().find(|view| whole.reads(view));
+        let is_volatile = foreign.is_some()
+            || clock_view.is_some()
+            || check_functions(planner.functions, &|_| false, false, &statement).is_err();
+        let reads_clock = mode == Mode::Incremental && (clock_view.is_some() || check(false).is_err());
         let is_ordered =
             items(&statement["node"], "modifiers").iter().any(|modifier| text(modifier, "type") == "ORDER_MODIFIER");
         let is_macro = |call| planner.functions.kind(text(call, "function_name"), 0) == Some(FunctionKind::Macro);
@@ -71,7 +78,8 @@ impl ViewPlan {
             || calls(&statement).any(is_macro);
         let replaces_all =
             is_ordered || may_collate && whole.columns.iter().any(|column| column.data_type.contains("VARCHAR"));
-        let single = |plan| ViewPlan { definition: Arc::new(plan), graph: None, is_volatile, replaces_all };
+        let single =
+            |plan| ViewPlan { definition: Arc::new(plan), graph: None, is_volatile, reads_clock, replaces_all };
         let refreshed = |class, reason: &str| single(StepPlan { class, reason: reason.to_string(), ..whole.clone() });
         match mode {
             Mode::Query => {
@@ -80,20 +88,33 @@ impl ViewPlan {
             Mode::Deferred => return Ok(refreshed(Class::Whole, "it is deferred, and recomputed in the background")),
             Mode::Incremental | Mode::MayRefresh => {}
         }
-        let incremental =
-            foreign.map_or_else(|| check_functions(planner.functions, &is_column, &statement), Err).and_then(|()| {
-                let refusal = match planner.incremental(&statement, whole.clone()) {
-                    Ok(plan) if plan.class != Class::Whole => return Ok(single(plan)),
-                    Err(error) if error.is_final => return Err(error),
-                    other => other.err(),
-                };
-                // The error of a step has no position in the user's text.
-                let located = |error: PlanError| refusal.filter(|first| first.reason == error.reason).unwrap_or(error);
-                let graph = decompose(planner, &statement, &whole.columns, prefix).map_err(located)?;
-                let (cost, reason) = graph.summary();
-                let definition = Arc::new(StepPlan { class: Class::Composed, reason, cost, ..whole.clone() });
-                Ok(ViewPlan { definition, graph: Some(graph), is_volatile, replaces_all })
-            });
+        let composed = |freedom| -> PlanResult<ViewPlan> {
+            let graph = decompose(planner, &statement, &whole.columns, prefix, freedom)?;
+            let (cost, mut reason) = graph.summary();
+            reason.extend(reads_clock.then_some("; each read applies the current time"));
+            let definition = StepPlan { class: Class::Composed, reason, cost, ..whole.clone() };
+            Ok(ViewPlan { graph: Some(graph), ..single(definition) })
+        };
+        let incremental = foreign.map_or_else(|| check(reads_clock), Err).and_then(|()| {
+            if reads_clock {
+                let plan = composed(Freedom::ReadClock).ok();
+                let plan = plan.filter(|plan| {
+                    plan.graph.iter().flat_map(|graph| &graph.steps).any(|step| !step.plan.reads.is_empty())
+                });
+                return Ok(plan.unwrap_or_else(|| refreshed(Class::Query, RUNS_ON_READ)));
+            }
+            if let Some(view) = clock_view {
+                return refuse(format!("it reads {view}, which depends on the current time"));
+            }
+            let refusal = match planner.incremental(&statement, whole.clone()) {
+                Ok(plan) if plan.class != Class::Whole => return Ok(single(plan)),
+                Err(error) if error.is_final => return Err(error),
+                other => other.err(),
+            };
+            // The error of a step has no position in the user's text.
+            let located = |error: PlanError| refusal.filter(|first| first.reason == error.reason).unwrap_or(error);
+            composed(if mode == Mode::Incremental { Freedom::ScanTables } else { Freedom::None }).map_err(located)
+        });
         match incremental {
             Err(error) if mode == Mode::MayRefresh && !error.is_final => {
                 Ok(refreshed(Class::Whole, &error.message(sql)))
@@ -122,13 +143,13 @@ impl ViewPlan {
 
     /// Returns the query of the DuckDB view that users read, or `None` if they read a table.
     pub fn output(&self, name: &str, target: &Target) -> Option<Sql> {
-        let Some(Graph { steps, projection, .. }) = &self.graph else { return self.definition.output(name, target) };
+        let Some(graph @ Graph { projection, .. }) = &self.graph else { return self.definition.output(name, target) };
         let order = projection.order.iter().joined(", ");
         let order = if order.is_empty() { order } else { sql!(" ORDER BY {order}") };
         Some(sql!(
             "SELECT {} FROM {} AS _t0{order}",
             self.projected(projection, &|_, name| ident(name)),
-            ident(&steps.last()?.name)
+            graph.result(target)?
         ))
     }
 

@@ -7,6 +7,7 @@ use super::{Binder, Context};
 use crate::decompose::namespace::lookup;
 use crate::decompose::query::{Expr, Operator, Subquery, SubqueryKind};
 use crate::parse::error::{PlanError, PlanResult};
+use crate::parse::functions::is_clock;
 use crate::parse::select::PLACEHOLDER;
 use crate::parse::tree::{arguments, column, columns, has_unnamed_field, items, normalized, text};
 use maniac_model::sql::Sql;
@@ -73,6 +74,9 @@ impl<'p> Binder<'p> {
                 None => {}
             }
         }
+        if self.allows_clock && is_clock(tree) {
+            return self.call(tree, context.clone());
+        }
         Err(PlanError::not_incremental(format!("there is no column {}", names.join(".")), tree))
     }
 
@@ -132,6 +136,7 @@ impl<'p> Binder<'p> {
     fn operator(&self, tree: &Json) -> Operator {
         let name = text(tree, "function_name");
         match (text(tree, "class"), text(tree, "type")) {
+            _ if is_clock(tree) => Operator::Clock,
             ("CONSTANT", _) => Operator::Literal,
             ("COLLATE", _) => Operator::Collate,
             ("WINDOW", _) => Operator::Window { partitions: items(tree, "partitions").len() },

@@ -6,8 +6,9 @@ use super::{Binder, Context};
 use crate::decompose::namespace::{Named, Namespace, lookup};
 use crate::decompose::query::{Expr, Input, JoinKind, Operator, Select, Subquery, SubqueryKind};
 use crate::parse::error::{PlanError, PlanResult};
+use crate::parse::functions::lateral_columns;
 use crate::parse::references::tables_in;
-use crate::parse::tree::{has_collation, items, text};
+use crate::parse::tree::{arguments, has_collation, items, text};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 
 impl<'p> Binder<'p> {
@@ -26,9 +27,7 @@ impl<'p> Binder<'p> {
             "SUBQUERY" => self.subquery(&node["subquery"]["node"], id)?,
             "TABLE_FUNCTION" | "EXPRESSION_LIST" => {
                 let query = sql!("SELECT * {}", self.planner.parser.tables(node)?);
-                self.constant(node, query, id).ok_or_else(|| {
-                    PlanError::not_incremental("a table function or VALUES is incremental only with constants", node)
-                })?
+                self.constant(node, query, id).map_or_else(|| self.function(node, id), Ok)?
             }
             other => {
                 let reason = format!("{} is not incremental: read tables", other.to_lowercase());
@@ -38,6 +37,18 @@ impl<'p> Binder<'p> {
         rename(&mut names, items(node, "column_name_alias"));
         let alias = Some(text(node, "alias")).filter(|alias| !alias.is_empty()).unwrap_or(default_alias);
         Ok((input, Namespace::of_table(alias, id, names)))
+    }
+
+    /// Binds a table function that reads columns.
+    fn function(&mut self, node: &'p Json, id: usize) -> PlanResult<(Input, Vec<String>)> {
+        let reason = "a table function or VALUES is incremental only with constants, or as in json_each(x) and unnest(x) AS t(name)";
+        let columns = lateral_columns(node).ok_or_else(|| PlanError::not_incremental(reason, node))?;
+        let bound = arguments(&node["function"]).into_iter().map(|value| self.expression(value, &Context::default()));
+        let name = text(&node["function"], "function_name").to_string();
+        Ok((
+            Input::Function { id, name, arguments: bound.collect::<PlanResult<_>>()?, columns: columns.clone() },
+            columns,
+        ))
     }
 
     fn subquery(&mut self, node: &'p Json, id: usize) -> PlanResult<(Input, Vec<String>)> {

@@ -30,6 +30,8 @@ pub struct Context<'c> {
 
 pub struct Binder<'p> {
     planner: &'p Planner<'p>,
+    /// True if a name such as `current_date` may stand for the current time.
+    allows_clock: bool,
     /// The namespaces of the enclosing queries, the innermost one last.
     scopes: Vec<Namespace>,
     /// The visible WITH queries, each with the number of scopes that it sees.
@@ -42,9 +44,9 @@ pub struct Binder<'p> {
 }
 
 impl<'p> Binder<'p> {
-    pub fn new(planner: &'p Planner<'p>) -> Binder<'p> {
+    pub fn new(planner: &'p Planner<'p>, allows_clock: bool) -> Binder<'p> {
         let (scopes, with_queries, templates) = Default::default();
-        Binder { planner, scopes, with_queries, first_relation: 0, next_relation: 0, templates }
+        Binder { planner, allows_clock, scopes, with_queries, first_relation: 0, next_relation: 0, templates }
     }
 
     pub fn relation_count(&self) -> usize {
@@ -268,7 +270,7 @@ impl<'p> Binder<'p> {
         }
         let value = self.expression(tree, &Context::default())?;
         let printed = self.planner.parser.expression(tree)?;
-        if value.contains(&Expr::is_subquery) || !value.columns().is_empty() {
+        if value.contains(&Expr::is_subquery) || value.reads_clock() || !value.columns().is_empty() {
             return Err(PlanError::not_incremental("LIMIT and OFFSET are incremental only with constants", tree));
         }
         let count = self.planner.executor.value(&sql!("SELECT CAST({printed} AS BIGINT)::VARCHAR"))?;

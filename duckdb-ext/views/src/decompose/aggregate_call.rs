@@ -1,0 +1,47 @@
+//! Takes apart the calls of aggregates that have at most one argument and no ORDER BY.
+
+use super::query::{Expr, Operator};
+use crate::parse::select::PLACEHOLDER;
+use crate::plan::aggregation::AggregateKind;
+use crate::plan::calls::additive_kind;
+
+/// A call of the form `name(DISTINCT value) FILTER (WHERE filter)`.
+#[derive(Clone, Copy)]
+pub struct AggregateCall<'e> {
+    pub name: &'e str,
+    pub is_distinct: bool,
+    pub value: Option<&'e Expr>,
+    pub filter: Option<&'e Expr>,
+}
+
+impl<'e> AggregateCall<'e> {
+    /// Returns `None` if the expression has another form.
+    pub fn of(call: &'e Expr) -> Option<AggregateCall<'e>> {
+        let Expr::Call { operator: Operator::Aggregate, template, arguments } = call else { return None };
+        let argument = |text: &str| arguments.get(text.strip_prefix(PLACEHOLDER)?.parse::<usize>().ok()?);
+        let (name, rest) = template.split_once('(')?;
+        let (inside, rest) = rest.split_once(')')?;
+        let distinct = inside.strip_prefix("DISTINCT ");
+        let value = match distinct.unwrap_or(inside) {
+            "" | "*" => None,
+            text => Some(argument(text)?),
+        };
+        let filter = match rest {
+            "" => None,
+            _ => Some(argument(rest.strip_prefix(" FILTER (WHERE ")?.strip_suffix(')')?)?),
+        };
+        Some(AggregateCall { name, is_distinct: distinct.is_some(), value, filter })
+    }
+
+    /// Returns `None` unless the aggregate would be additive without DISTINCT.
+    pub fn kind(&self) -> Option<AggregateKind> {
+        additive_kind(self.name, usize::from(self.value.is_some()))
+    }
+}
+
+/// Builds a call without DISTINCT.
+pub fn aggregate(name: &str, value: Option<&Expr>, filter: Option<&Expr>) -> Expr {
+    let arguments: Vec<&Expr> = value.into_iter().chain(filter).collect();
+    let clause = filter.map_or(String::new(), |_| format!(" FILTER (WHERE ${})", arguments.len() - 1));
+    Expr::call(Operator::Aggregate, &format!("{name}({}){clause}", value.map_or("", |_| "$0")), &arguments)
+}

@@ -1,0 +1,60 @@
+"""Compares the wide table of docs/wide-tables.md with SQLite's own pivot. Follows view_oracle.py.
+The test defines LAKE."""
+
+import random
+
+dice = random.Random(os.environ.get("MANIAC_SEED", 1))
+VALUES = ["NULL", "0", "-7", "4503599627370497", "2.5", "-0.125", "'red'", "'it''s'", "'é'", "''", "'n/a'"]
+# Each attribute is read as a text and as a number, in DuckDB's spelling and in SQLite's.
+CASTS = {
+    "text": ("value::VARCHAR", "CAST(value AS TEXT)"),
+    "number": ("TRY_CAST(value AS DOUBLE)", "iif(typeof(value) IN ('integer', 'real'), value, NULL)"),
+}
+listed = [0, 1, 2]
+
+
+def pivot(aggregate, dialect):
+    columns = [f"{aggregate}({cast[dialect]}) FILTER (WHERE attribute = 'a{n}') AS {name}{n}" for n in listed for name, cast in CASTS.items()]
+    return f"SELECT entity, {', '.join(columns)} FROM facts GROUP BY entity"
+
+
+def change():
+    entity, attribute = dice.randrange(20), f"'a{dice.choice([*listed, listed[-1] + 1])}'"
+    return dice.choice(
+        [f"INSERT OR REPLACE INTO facts VALUES ({entity}, {attribute}, {dice.choice(VALUES)});"] * 8
+        + [
+            f"DELETE FROM facts WHERE entity = {entity} AND attribute = {attribute};",
+            f"DELETE FROM facts WHERE entity = {entity};",
+            f"UPDATE OR REPLACE facts SET entity = {dice.randrange(20)} WHERE entity = {entity};",
+            f"UPDATE OR REPLACE facts SET attribute = {attribute} WHERE entity = {entity} AND attribute = 'a{listed[0]}';",
+        ]
+    )
+
+
+def commit(statements):
+    oracle.change(statements)
+    expected = oracle.source.execute(pivot("max", 1) + " ORDER BY entity").fetchall()
+    assert (rows := oracle.run("FROM wide ORDER BY entity")) == expected, (statements, rows, expected)
+    as_map = "SELECT entity, unnest(map_entries(attributes), recursive := true) FROM maps ORDER BY 1, 2"
+    assert oracle.run(as_map) == oracle.source.execute("SELECT entity, attribute, CAST(value AS TEXT) FROM facts ORDER BY 1, 2").fetchall()
+
+
+TABLE = "CREATE TABLE facts(entity INTEGER, attribute TEXT NOT NULL, value, PRIMARY KEY (entity, attribute));"
+oracle = Oracle(lambda db: db.execute(TABLE + "".join(change() for _ in range(80))), LAKE)
+MAPS = "SELECT entity, map_from_entries(list((attribute, value::VARCHAR) ORDER BY attribute)) AS attributes FROM facts GROUP BY entity"
+for name, query in ("wide", pivot("any_value", 0)), ("maps", MAPS):
+    assert (reason := oracle.create(name, query)) is None, reason
+for step in range(int(os.environ.get("MANIAC_STEPS", 12))):
+    commit("".join(change() for _ in range(dice.choice([1, 5, 30]))))
+    if step % 4 == 1:
+        listed.append(listed[-1] + 1)
+        assert oracle.create("wide", pivot("any_value", 0)) is None
+        commit(f"DELETE FROM facts WHERE attribute = 'a{listed[0]}'")
+    elif step % 4 == 3:
+        del listed[0]
+        oracle.run("CALL maniac_evolve('db', 'wide', query := ?)", pivot("any_value", 0))
+        oracle.change(change())
+        assert oracle.run("SELECT DISTINCT state FROM maniac_evolve_status('db', wait := true)") == [("Done",)]
+        commit(change())
+assert oracle.run("SELECT repaired_tables FROM maniac_status()") == [(0,)]
+print("compared")
