@@ -120,6 +120,7 @@ install_duckdb() { pip_host "$DUCKDB_VERSION" "duckdb==$DUCKDB_VERSION"; }
 install_other_duckdbs() { for version in $OTHER_DUCKDB_VERSIONS; do pip_host "$version" "duckdb==$version"; done; }
 install_consumers() { pip_host consumers --no-compile -r tools/requirements-consumers.txt; }
 install_events() { pip_host events -r tools/requirements-events.txt; }
+install_gdal() { pip_host gdal -r tools/requirements-gdal.txt; }
 install_iceberg() { pip_host iceberg -r tools/requirements-iceberg.txt; }
 install_sail() { pip_host sail -r tools/requirements-sail.txt; }
 install_orms() { pip_host orms -r tools/requirements-orms.txt; }
@@ -222,6 +223,7 @@ if [ $level -ge 5 ]; then
     package iproute2 command -v ip
     component other_duckdbs "DuckDB for Python ($OTHER_DUCKDB_VERSIONS)"
     component events "clients for Kafka and NATS"
+    component gdal "GDAL, which writes GeoPackages"
     component sail "Sail, which reads Iceberg tables"
     component orms "Django, SQLAlchemy and Alembic"
     component wagtail "Wagtail, a Django application with many migrations"

@@ -31,6 +31,7 @@ mod cluster_truncations;
 mod cluster_writers;
 mod clusters;
 mod cold_files;
+mod column_values;
 mod command_line;
 mod copies;
 mod copy_progress;

@@ -240,6 +240,10 @@ impl Mirror {
         self.inner.lock().report.table_changes
     }
 
+    pub(crate) fn applied(&self) -> Version {
+        self.inner.lock().report.applied
+    }
+
     /// Returns true if the worker may have something to read after `seen`. It opens no file. Other
     /// branches count only while a caller waits, who may have named one of their versions.
     pub(crate) fn has_commits_after(&self, seen: Version) -> bool {

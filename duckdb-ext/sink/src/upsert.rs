@@ -391,7 +391,9 @@ fn listed_value(value: &Value, column: ColumnType) -> Option<Sql> {
     match (value, column) {
         (Value::Integer(number), ColumnType::BigInt) => Some(sql!("{number}")),
         (Value::Null, _) => None,
-        (value, ColumnType::Varchar) => typed_literal(value, column).filter(|literal| !literal.contains('\0')),
+        (value, ColumnType::Varchar | ColumnType::Untyped) => {
+            typed_literal(value, column).filter(|literal| !literal.contains('\0'))
+        }
         _ => None,
     }
 }

@@ -53,7 +53,9 @@ impl Filler {
                 let timestamp = |row| text(&fields, row).and_then(time::plain_timestamp);
                 self.each(timestamp, out.integers(to, first, rows.len())?);
             }
-            (BlockColumn::Fields(fields), ColumnType::Varchar) => self.texts(&fields, rows.len(), (out, to, first))?,
+            (BlockColumn::Fields(fields), ColumnType::Varchar | ColumnType::Untyped) => {
+                self.texts(&fields, rows.len(), (out, to, first))?
+            }
             _ => self.skipped.extend(0..rows.len()),
         }
         for row in &self.skipped {

@@ -7,7 +7,7 @@ use super::store_args::StoreArgs;
 use crate::instance::Instance;
 use maniac_host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{ColumnType, Names, show};
+use maniac_model::schema::{ColumnType, Names, ValueProfile, show};
 use maniac_model::source::{BorrowedValue, Reader, TableScan};
 
 pub static SCAN: ScanFunction<Instance> = ScanFunction {
@@ -46,7 +46,7 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let all_varchar = args.flag("all_varchar");
     let key = args.values("key").map(<[_]>::to_vec);
     let mut names = Names::default();
-    let columns: Vec<(String, ColumnType)> = table
+    let mut columns: Vec<(String, ColumnType)> = table
         .columns
         .iter()
         .map(|column| {
@@ -54,6 +54,19 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
             (names.claim(&column.name), column_type)
         })
         .collect();
+    let rows = {
+        let (source, name) = (source.clone(), table.name.clone());
+        move |version| match &key {
+            Some(key) => source.seek(version, &name, key),
+            None => source.scan(version, &name),
+        }
+    };
+    let untyped: Vec<usize> = (0..columns.len()).filter(|index| columns[*index].1 == ColumnType::Untyped).collect();
+    if !untyped.is_empty() {
+        let mut profiles: Vec<_> = untyped.iter().map(|_| ValueProfile::of(ColumnType::Untyped, None)).collect();
+        ValueProfile::count_all(&mut profiles, &mut *rows(version)?.reader(&untyped))?;
+        untyped.iter().zip(profiles).for_each(|(index, profile)| columns[*index].1 = profile.inferred_type());
+    }
     let described: Arc<[(String, ColumnType)]> = columns.clone().into();
     let start = move |projection: &[usize]| -> Result<Box<dyn Scan>> {
         // Without `at`, each execution of a prepared statement reads the latest version.
@@ -63,10 +76,7 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
         }
         let columns = projection.iter().map(|index| described[*index].clone()).collect();
         let shape = Shape { table: table.name.clone(), columns };
-        let scan = match &key {
-            Some(key) => source.seek(version, &table.name, key)?,
-            None => source.scan(version, &table.name)?,
-        };
+        let scan = rows(version)?;
         Ok(Box::new(StoreScan { scan, projection: projection.to_vec(), shape: Arc::new(shape) }))
     };
     Ok(ScanPlan { columns, start: Box::new(start) })

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use super::ColumnType;
 use super::decimal::{Decimal, MAX_WIDTH, plain_unscaled, unscaled_text};
 use super::json::is_json;
-use super::{jsonb, time};
+use super::{geopackage, jsonb, time};
 use maniac_base::Value;
 
 /// A value in the physical representation of its column.
@@ -90,7 +90,7 @@ pub fn fit_into<'a, S: Store<'a>>(value: &'a Value<'_>, column: ColumnType, inde
         (_, Value::Null) => return Some(index.store(Fitted::Cell(Cell::Null))),
         (T::BigInt, Value::Integer(number)) => return Some(index.store(Fitted::Cell(Cell::Integer(*number)))),
         (T::Double, Value::Real(number)) => return Some(index.store(Fitted::Cell(Cell::Double(*number)))),
-        (T::Varchar, Value::Text(text)) if is_utf8(text) => {
+        (T::Varchar | T::Untyped, Value::Text(text)) if is_utf8(text) => {
             return Some(index.store(Fitted::Cell(Cell::Bytes(text))));
         }
         (T::Timestamp, Value::Text(text)) => time::timestamp(std::str::from_utf8(text).ok()?)?,
@@ -115,6 +115,7 @@ fn fit_rare<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> 
         (T::Decimal { width, scale }, Value::Integer(_) | Value::Real(_)) => decimal(value, width, scale)?,
         (T::HugeInt, Value::Integer(_) | Value::Real(_)) => Cell::Wide(Decimal::of(value)?.unscaled(MAX_WIDTH, 0)?),
         (T::Blob, Value::Blob(bytes)) => Cell::Bytes(bytes),
+        (T::Wkb, Value::Blob(bytes)) => Cell::Bytes(geopackage::wkb(bytes).unwrap_or(bytes)),
         (T::Uuid, Value::Blob(bytes)) => Cell::Wide(i128::from_be_bytes(bytes.as_ref().try_into().ok()?)),
         (T::Uuid, Value::Text(text)) => Cell::Wide(uuid(text)?),
         (T::Timestamp, Value::Integer(_) | Value::Real(_)) => Cell::Integer(time::timestamp_of_number(number(value)?)?),
@@ -129,7 +130,9 @@ fn fit_rare<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> 
         // JSON has no infinities.
         (T::Json, Value::Real(number)) if number.is_infinite() => return None,
         (T::Json | T::Varchar, Value::Integer(_) | Value::Real(_)) => return number_text(value).map(Fitted::Made),
-        (T::Varchar, Value::Text(bytes) | Value::Blob(bytes)) => return Some(Fitted::Made(blob_text(bytes))),
+        (T::Varchar | T::Untyped, Value::Text(bytes) | Value::Blob(bytes)) => {
+            return Some(Fitted::Made(blob_text(bytes)));
+        }
         _ => return None,
     };
     Some(Fitted::Cell(cell))
@@ -152,7 +155,7 @@ pub fn is_plain(value: &Value<'_>, column: ColumnType) -> bool {
     };
     match (column, value) {
         (_, Value::Null) => true,
-        (ColumnType::Varchar, Value::Text(text)) => is_utf8(text),
+        (ColumnType::Varchar | ColumnType::Untyped, Value::Text(text)) => is_utf8(text),
         (ColumnType::Uuid, Value::Text(text)) => !text.iter().any(u8::is_ascii_uppercase),
         (ColumnType::Date, Value::Text(text)) => shown(time::date_text).as_deref() == Some(text),
         (ColumnType::Timestamp, Value::Text(text)) => shown(time::timestamp_text).as_deref() == Some(text),
@@ -169,7 +172,7 @@ pub fn cast_text(value: &Value<'_>, column: ColumnType) -> Option<String> {
         (Cell::Bool(value), _) => value.to_string(),
         (Cell::Double(number), _) => format!("{number:?}"),
         (Cell::Bytes(bytes), _) => match column {
-            ColumnType::Blob => blob_text(bytes),
+            ColumnType::Blob | ColumnType::Wkb => blob_text(bytes),
             _ => String::from_utf8_lossy(bytes).into_owned(),
         },
         (Cell::Wide(bits), _) if column == ColumnType::Uuid => format!("{bits:032x}"),

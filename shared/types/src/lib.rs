@@ -3,6 +3,7 @@
 
 pub mod convert;
 pub mod decimal;
+mod geopackage;
 mod json;
 mod jsonb;
 pub mod time;

@@ -6,8 +6,23 @@ use std::str::FromStr;
 use super::decimal::MAX_WIDTH;
 use maniac_sqlite_format::Generated;
 
-/// The core geometry types of GeoPackage and SpatiaLite, without the prefix `MULTI`.
-const GEOMETRIES: [&str; 5] = ["GEOMETRY", "POINT", "LINESTRING", "POLYGON", "GEOMETRYCOLLECTION"];
+/// The geometry types of GeoPackage and SpatiaLite, without the prefix `MULTI`.
+const GEOMETRIES: [&str; 14] = [
+    "GEOMETRY",
+    "POINT",
+    "LINESTRING",
+    "POLYGON",
+    "GEOMETRYCOLLECTION",
+    "GEOMCOLLECTION",
+    "CIRCULARSTRING",
+    "COMPOUNDCURVE",
+    "CURVEPOLYGON",
+    "CURVE",
+    "SURFACE",
+    "POLYHEDRALSURFACE",
+    "TIN",
+    "TRIANGLE",
+];
 
 /// Types that mirrors use. Every value of SQLite fits VARCHAR.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -23,7 +38,11 @@ pub enum ColumnType {
     },
     #[default]
     Varchar,
+    /// A VARCHAR that refuses numbers, so that the first one makes the mirror choose a type.
+    Untyped,
     Blob,
+    /// A BLOB that holds a GeoPackage geometry as well-known binary, and other blobs unchanged.
+    Wkb,
     Date,
     Time,
     Timestamp,
@@ -34,7 +53,7 @@ pub enum ColumnType {
 impl ColumnType {
     /// Returns the type for a declaration. Well-known names are matched first, and then SQLite's
     /// affinity rules apply (datatype3.html, section 3.1). An unknown name, such as `STRING`, gives
-    /// VARCHAR, because such columns usually hold text.
+    /// `Untyped`, as no name does.
     pub fn of_declared(declared: &str) -> ColumnType {
         let declared = declared.strip_suffix(Generated::SUFFIX).unwrap_or(declared);
         let upper = declared.trim().to_ascii_uppercase();
@@ -49,7 +68,7 @@ impl ColumnType {
             "DATETIME" | "TIMESTAMP" => return ColumnType::Timestamp,
             "JSON" | "JSONB" => return ColumnType::Json,
             "BINARY" | "VARBINARY" | "BYTEA" => return ColumnType::Blob,
-            _ if GEOMETRIES.contains(&name.strip_prefix("MULTI").unwrap_or(name)) => return ColumnType::Blob,
+            _ if GEOMETRIES.contains(&name.strip_prefix("MULTI").unwrap_or(name)) => return ColumnType::Wkb,
             "UUID" => return ColumnType::Uuid,
             "DECIMAL" | "NUMERIC" | "DEC" | "NUMBER" | "NUM" => return Self::decimal(arguments),
             _ => {}
@@ -64,7 +83,25 @@ impl ColumnType {
         } else if has("REAL") || has("FLOA") || has("DOUB") {
             ColumnType::Double
         } else {
-            ColumnType::Varchar
+            ColumnType::Untyped
+        }
+    }
+
+    /// Returns the type that DuckDB sees, which differs only in the conversion of values.
+    pub fn physical(self) -> ColumnType {
+        match self {
+            ColumnType::Untyped => ColumnType::Varchar,
+            ColumnType::Wkb => ColumnType::Blob,
+            other => other,
+        }
+    }
+
+    /// Returns the name in a mirror's metadata, which no other type has.
+    pub fn label(self) -> String {
+        match self {
+            ColumnType::Untyped => "ANY".into(),
+            ColumnType::Wkb => "WKB".into(),
+            other => other.to_string(),
         }
     }
 
@@ -97,8 +134,8 @@ impl fmt::Display for ColumnType {
             ColumnType::HugeInt => f.write_str("HUGEINT"),
             ColumnType::Double => f.write_str("DOUBLE"),
             ColumnType::Decimal { width, scale } => write!(f, "DECIMAL({width},{scale})"),
-            ColumnType::Varchar => f.write_str("VARCHAR"),
-            ColumnType::Blob => f.write_str("BLOB"),
+            ColumnType::Varchar | ColumnType::Untyped => f.write_str("VARCHAR"),
+            ColumnType::Blob | ColumnType::Wkb => f.write_str("BLOB"),
             ColumnType::Date => f.write_str("DATE"),
             ColumnType::Time => f.write_str("TIME"),
             ColumnType::Timestamp => f.write_str("TIMESTAMP"),
@@ -108,7 +145,7 @@ impl fmt::Display for ColumnType {
     }
 }
 
-/// Reads what `Display` wrote.
+/// Reads what `Display` or `label` wrote.
 impl FromStr for ColumnType {
     type Err = ();
 
@@ -119,7 +156,9 @@ impl FromStr for ColumnType {
             "HUGEINT" => ColumnType::HugeInt,
             "DOUBLE" => ColumnType::Double,
             "VARCHAR" => ColumnType::Varchar,
+            "ANY" => ColumnType::Untyped,
             "BLOB" => ColumnType::Blob,
+            "WKB" => ColumnType::Wkb,
             "DATE" => ColumnType::Date,
             "TIME" => ColumnType::Time,
             "TIMESTAMP" => ColumnType::Timestamp,
@@ -153,12 +192,12 @@ mod tests {
             ("NATIVE CHARACTER(70)", ColumnType::Varchar),
             ("CLOB", ColumnType::Varchar),
             ("BLOB", ColumnType::Blob),
-            ("", ColumnType::Varchar),
-            ("GENERATED ALWAYS", ColumnType::Varchar),
+            ("", ColumnType::Untyped),
+            ("GENERATED ALWAYS", ColumnType::Untyped),
             ("DATE GENERATED ALWAYS", ColumnType::Date),
             ("DECIMAL(10,2) GENERATED ALWAYS", decimal(10, 2)),
-            ("ANY", ColumnType::Varchar),
-            ("STRING", ColumnType::Varchar),
+            ("ANY", ColumnType::Untyped),
+            ("STRING", ColumnType::Untyped),
             ("BOOLEAN", ColumnType::Boolean),
             ("DECIMAL(10,2)", decimal(10, 2)),
             ("decimal(10, 2)", decimal(10, 2)),
@@ -173,8 +212,8 @@ mod tests {
             ("JSON", ColumnType::Json),
             ("UUID", ColumnType::Uuid),
             ("FLOATING POINT", ColumnType::BigInt),
-            ("POINT", ColumnType::Blob),
-            ("MultiPolygon", ColumnType::Blob),
+            ("POINT", ColumnType::Wkb),
+            ("MultiPolygon", ColumnType::Wkb),
             ("varbinary(16)", ColumnType::Blob),
             ("JSONB", ColumnType::Json),
         ];

@@ -220,7 +220,10 @@ impl SourceTable {
         }
         for ((name, declared, _), [_, mirror_name, mirror]) in self.columns.iter().zip(&mirrored.columns) {
             let as_declared = mirror_type(declared);
-            let widened = may_become(as_declared, mirror) && !terms.all_fit;
+            let widened = match declared.as_str() {
+                "" | "ANY" => may_become("BIGINT", mirror),
+                _ => may_become(as_declared, mirror) && !terms.all_fit,
+            };
             if !is_name_of(mirror_name, name) || (mirror != as_declared && !widened) {
                 return Err(format!("column {name} {declared} is {mirror_name} {mirror}, not {as_declared}"));
             }

@@ -36,13 +36,13 @@ pub fn mirror_type(declared: &str) -> &'static str {
 }
 
 /// Whether a column of a mirror's type may be widened to another one: numbers stay numbers, dates
-/// become times, and both become numbers if all are, unless they become text.
+/// become times, and others become numbers if all are, unless they become text.
 pub fn may_become(mirror: &str, wider: &str) -> bool {
     let is_decimal = |name: &str| name.starts_with("DECIMAL(");
     match mirror {
         _ if wider == "VARCHAR" => true,
         "DATE" if wider == "TIMESTAMP" => true,
-        "BOOLEAN" | "BIGINT" | "DOUBLE" | "DATE" | "TIME" | "TIMESTAMP" => {
+        "BOOLEAN" | "BIGINT" | "DOUBLE" | "DATE" | "TIME" | "TIMESTAMP" | "BLOB" | "UUID" => {
             matches!(wider, "BIGINT" | "DOUBLE" | "HUGEINT") || is_decimal(wider)
         }
         _ => is_decimal(mirror) && (wider == "DOUBLE" || is_decimal(wider)),

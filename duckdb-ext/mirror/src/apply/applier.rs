@@ -332,8 +332,12 @@ impl Applier {
             Err(error) if self.in_doubt != InDoubt::Nothing => return Err(error),
             Err(error) => error,
         };
-        let has_mismatch =
-            |commit: &Commit| commit.tables.iter().any(|changes| rejects::has_mismatch(&self.state.tables, changes));
+        let has_mismatch = |commit: &Commit| {
+            commit
+                .tables
+                .iter()
+                .any(|changes| rejects::has_mismatch(&self.state.tables, changes, |column| !column.is_inferred()))
+        };
         let (mut count, mut total) = (0, WriteStats::default());
         for part in recovery::split(commits, &error, has_mismatch) {
             let (applied, stats) = match self.apply(part) {

@@ -174,18 +174,19 @@ fn narrow_columns(
     at: Version,
 ) -> Result<bool> {
     let mut has_narrowed = false;
-    if matches!(on_mismatch, OnMismatch::Widen | OnMismatch::Round) {
-        // A wider numeric type is harmless unless it has stopped a view, and a history may need it.
-        let of_any_type = state.views.has_stopped() && state.tables[index].history().is_none();
-        for column in narrow::candidates(&state.tables[index], commits, of_any_type) {
-            let Some(narrow) = narrow::narrowed(&**source, at, &state.tables[index], column)? else {
-                continue;
-            };
-            let table = state.tables.table(index);
-            table.columns[column] = narrow;
-            bind(session, target, table)?;
-            has_narrowed = true;
+    // A wider numeric type is harmless unless it has stopped a view, and a history may need it.
+    let of_any_type = state.views.has_stopped() && state.tables[index].history().is_none();
+    for column in narrow::candidates(&state.tables[index], commits, of_any_type) {
+        if !matches!(on_mismatch.of(&state.tables[index].columns[column]), OnMismatch::Widen | OnMismatch::Round) {
+            continue;
         }
+        let Some(narrow) = narrow::narrowed(&**source, at, &state.tables[index], column)? else {
+            continue;
+        };
+        let table = state.tables.table(index);
+        table.columns[column] = narrow;
+        bind(session, target, table)?;
+        has_narrowed = true;
     }
     Ok(has_narrowed)
 }

@@ -42,7 +42,10 @@ pub fn needs_own_batch(state: &MirrorState, commit: &Commit) -> bool {
     let is_irregular = |table: &Arc<MirrorTable>| {
         commit.unfollowed().any(|name| *name == table.source)
             || !narrow::candidates(table, std::slice::from_ref(commit), false).is_empty()
-            || commit.tables.iter().any(|changes| changes.table == table.source && has_mismatch(&state.tables, changes))
+            || commit
+                .tables
+                .iter()
+                .any(|changes| changes.table == table.source && has_mismatch(&state.tables, changes, |_| true))
     };
     state.mapper.has_histories()
         && (commit.schema.is_some() || state.tables.iter().filter(|table| table.history().is_some()).any(is_irregular))

@@ -152,9 +152,8 @@ impl Overlay {
             return Ok(None);
         }
         let (mut count, mut gone) = (fork.rows + changes.inserted() as u64, changes.deleted() as u64);
-        let columns = base.columns.clone();
         let table = tables.table(index);
-        table.columns = columns;
+        (table.columns, table.projection) = (base.columns.clone(), base.projection.clone());
         sink.forking()?.create_overlay(fork, table)?;
         sink.choose_storage(table, &changes)?;
         let handle = transform(sink.connection(), table, rejects, &mut changes, forked.on_mismatch, self.at())?;
@@ -179,8 +178,14 @@ fn is_compatible(base: &MirrorTable, table: &MirrorTable) -> bool {
     let columns = |table: &MirrorTable| -> Vec<_> {
         table.columns.iter().map(|column| (column.source.clone(), column.declared.clone())).collect()
     };
+    // The overlay takes the base's types, which may be wider than the declared ones.
+    let unbound = |table: &MirrorTable| {
+        let mut projection = table.projection.as_deref()?.clone();
+        projection.outputs.iter_mut().for_each(|column| column.data_type = "".into());
+        Some(projection)
+    };
     table.key_is_rowid == base.key_is_rowid
-        && table.projection == base.projection
+        && unbound(table) == unbound(base)
         && base.key == table.key
         && columns(base) == columns(table)
 }

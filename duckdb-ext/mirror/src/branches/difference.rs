@@ -137,7 +137,8 @@ fn version_and_tables(session: &Session, mirror: &Mirror) -> Result<(Version, Ta
 fn statement((old, old_rows): (&MirrorTable, &Sql), (new, new_rows): (&MirrorTable, &Sql)) -> Sql {
     let key_of = |table: &MirrorTable| -> Vec<Sql> { table.key_columns().map(|column| ident(&column.name)).collect() };
     let (old_key, new_key) = (key_of(old), key_of(new));
-    let is_text = |table: &MirrorTable, at: usize| table.columns[table.key[at]].column_type == ColumnType::Varchar;
+    let is_text =
+        |table: &MirrorTable, at: usize| table.columns[table.key[at]].column_type.physical() == ColumnType::Varchar;
     let same = old_key.iter().zip(&new_key).enumerate().map(|(at, (one, other))| {
         // DuckDB would otherwise cast the text to the other type, which may fail.
         let cast = if is_text(old, at) == is_text(new, at) { "" } else { "::VARCHAR" };

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use maniac_base::Version;
 use maniac_host::Session;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{MirrorTable, OnMismatch, ValueProfile};
+use maniac_model::schema::{ColumnType, MirrorTable, OnMismatch, ValueProfile};
 use maniac_model::source::{BorrowedValue, Source, TableScan, Value};
 use maniac_model::sql::sql;
 use maniac_sink::{Connection, RowWriter, Target};
@@ -19,8 +19,6 @@ use crate::load::rejects;
 use crate::load::rejects::Rejects;
 use crate::load::stats::WriteStats;
 use crate::load::transform::reject_failed_rows;
-
-const ROWS_PER_READ: usize = 2048;
 
 /// The row counter and the cancellation flag of a table load.
 #[derive(Debug, Default)]
@@ -110,7 +108,7 @@ impl CopyJob {
             self.rounded.fetch_add(1, Ordering::Relaxed);
             return Ok(rounded);
         }
-        if self.on_mismatch != OnMismatch::Error {
+        if self.on_mismatch.of(&self.table.columns[column]) != OnMismatch::Error {
             self.mismatches[column].store(true, Ordering::Relaxed);
             return Ok(Value::Null);
         }
@@ -156,21 +154,15 @@ pub fn widen(
         ValueProfile::of(column.column_type, on_mismatch.rounds(column, table.in_key(*index)))
     };
     let mut censuses: Vec<ValueProfile> = columns.iter().map(census).collect();
-    while !censuses.iter().all(ValueProfile::is_decided) {
-        let read = reader.read(ROWS_PER_READ, &mut |_, rows| {
-            for (column, census) in censuses.iter_mut().enumerate().filter(|(_, census)| !census.is_decided()) {
-                (0..rows.len()).for_each(|row| census.count(&rows.value(row, column)));
-            }
-            Ok(())
-        })?;
-        if read == 0 {
-            break;
-        }
-    }
+    ValueProfile::count_all(&mut censuses, &mut *reader)?;
     for (index, census) in columns.iter().zip(censuses) {
-        let column = &mut table.columns[*index];
-        let wider = census.next_type(column, target.has_hugeint());
-        column.widen(wider);
+        let column = &table.columns[*index];
+        let wider = match column.column_type {
+            // An expression that was written for strings, such as a hash, must keep its meaning.
+            ColumnType::Untyped | ColumnType::Blob if table.is_read(*index) => ColumnType::Varchar,
+            _ => census.next_type(column, target.has_hugeint()),
+        };
+        table.columns[*index].widen(wider);
     }
     bind(session, target, table)
 }
@@ -209,7 +201,7 @@ pub fn copy_table(
         copied.rows = filled?;
         let mismatches = job.mismatches.iter().enumerate().filter(|(_, met)| met.load(Ordering::Relaxed));
         let (rejected, widened): (Vec<usize>, Vec<usize>) =
-            mismatches.map(|(index, _)| index).partition(|index| on_mismatch.rejects(table.in_key(*index)));
+            mismatches.map(|(index, _)| index).partition(|index| on_mismatch.rejects(table, *index));
         if widened.is_empty() {
             copied.rounded = job.rounded.load(Ordering::Relaxed);
             writer.filled(table, copied.rows)?;

@@ -10,7 +10,7 @@ use maniac_host::Session;
 use maniac_host::sessions::Lease;
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{
-    Mapping, MappingError, Mappings, MirrorTable, Names, Projection, keep_widened, map_table, null_on_error,
+    ColumnType, Mapping, MappingError, Mappings, MirrorTable, Names, Projection, keep_widened, map_table, null_on_error,
 };
 use maniac_model::source::SourceTable;
 use maniac_model::sql::{Joined, Sql, ident, literal, literals, sql};
@@ -106,6 +106,12 @@ pub fn form(
     let mut form = MirrorTable::of_source(source, &mut Names::default(), &Names::default());
     if let Some(former) = former {
         keep_widened(former, &mut form);
+    }
+    // A column that the former mapping did not use was VARCHAR without having been widened.
+    for column in &mut form.columns {
+        if column.column_type == ColumnType::Varchar && column.narrower.is_empty() {
+            column.column_type = ColumnType::of_declared(&column.declared);
+        }
     }
     form.name = mapping.target.clone().unwrap_or_else(|| source.name.clone());
     project(session, target, mapping, &mut form)?;

@@ -3,7 +3,7 @@
 use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable, ValueProfile, fit};
-use maniac_model::source::{Commit, RowChange, Source};
+use maniac_model::source::{Commit, RowChange, Source, Value};
 
 const ROWS_PER_READ: usize = 2048;
 
@@ -12,31 +12,45 @@ const ROWS_PER_READ: usize = 2048;
 /// With `of_any_type`, other widened columns count too.
 pub fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: bool) -> Vec<usize> {
     let is_candidate = |(index, column): &(usize, &MirrorColumn)| {
-        let Some(declared) =
-            column.narrower.first().filter(|_| of_any_type || column.column_type == ColumnType::Varchar)
-        else {
-            return false;
+        let Some(&declared) = column.narrower.first() else { return false };
+        let is_text = column.column_type == ColumnType::Varchar;
+        let is_wide = match declared {
+            // A history may still have keys that are texts.
+            ColumnType::Untyped => is_text && !(table.in_key(*index) && table.history().is_some()),
+            _ => is_text || of_any_type,
         };
-        let removes_mismatch = |row: &RowChange| match row {
-            RowChange::Insert(_) => false,
-            RowChange::Delete(old) | RowChange::Update { old, .. } => {
-                old.get(*index).and_then(Option::as_ref).is_some_and(|old| fit(old, *declared).is_none())
+        let has_bytes = |value: &Value| matches!(value, Value::Text(_) | Value::Blob(_));
+        let may_narrow = |row: &RowChange| {
+            let (old, new) = values(row, *index);
+            let removes_bytes = old.is_some_and(has_bytes) && !new.is_some_and(has_bytes);
+            match declared {
+                ColumnType::Untyped => removes_bytes,
+                // Numbers may have replaced all blobs, or blobs all numbers.
+                ColumnType::Blob if is_text && removes_bytes => true,
+                ColumnType::Blob if !is_text && new.is_some_and(has_bytes) => true,
+                _ => is_wide && old.is_some_and(|old| fit(old, declared).is_none()),
             }
         };
         let may_remove = |commit: &Commit| {
             let mut rows =
                 commit.tables.iter().filter(|changes| changes.table == table.source).flat_map(|changes| &changes.rows);
-            commit.schema.is_some()
-                || commit.unfollowed().any(|name| *name == table.source)
-                || rows.any(removes_mismatch)
+            commit.schema.is_some() || commit.unfollowed().any(|name| *name == table.source) || rows.any(may_narrow)
         };
-        let is_read = table
-            .projection
-            .as_ref()
-            .is_some_and(|projection| projection.read.contains(&column.source.to_ascii_lowercase()));
-        !is_read && commits.iter().any(may_remove)
+        (is_wide || declared == ColumnType::Blob) && !table.is_read(*index) && commits.iter().any(may_remove)
     };
     table.columns.iter().enumerate().filter(is_candidate).map(|(index, _)| index).collect()
+}
+
+/// Returns a column's value before and after a change, as far as the change has them.
+fn values(row: &RowChange, index: usize) -> (Option<&Value>, Option<&Value>) {
+    match row {
+        RowChange::Insert(new) => (None, new.get(index)),
+        RowChange::Delete(old) => (old.get(index).and_then(Option::as_ref), None),
+        RowChange::Update { old, new } => {
+            let old = old.get(index).and_then(Option::as_ref);
+            (old, new.get(index).and_then(Option::as_ref).or(old))
+        }
+    }
 }
 
 /// Returns the column with its declared type, unless its values at a version still need its type.
@@ -45,7 +59,8 @@ pub fn narrowed(source: &dyn Source, at: Version, table: &MirrorTable, index: us
     let column_type = ColumnType::of_declared(&table.columns[index].declared);
     let column = MirrorColumn { column_type, narrower: Vec::new(), ..table.columns[index].clone() };
     let mut reader = source.scan(at, &table.source)?.reader(&[index]);
-    let (mut census, mut fits) = (ValueProfile::of(column_type, None), true);
+    // An untyped column of texts is a VARCHAR either way, so only numbers are worth a reload.
+    let (mut census, mut fits) = (ValueProfile::of(column_type, None), !column.is_inferred());
     let is_text = table.columns[index].column_type == ColumnType::Varchar;
     while fits || is_text && !census.is_decided() {
         let count = reader.read(ROWS_PER_READ, &mut |_, rows| {

@@ -10,7 +10,7 @@ use maniac_base::Version;
 use maniac_host::{Session, TableWriter};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{
-    Cell, ColumnType, MirrorTable, OnMismatch, REJECTS_TABLE, Tables, class, fit, reason, show,
+    Cell, ColumnType, MirrorColumn, MirrorTable, OnMismatch, REJECTS_TABLE, Tables, class, fit, reason, show,
 };
 use maniac_model::source::{BorrowedValue, RowChange, TableChanges, Value};
 use maniac_model::sql::{Sql, ident, literal, sql};
@@ -93,12 +93,13 @@ impl Rejects {
     ) -> Result<Resolution> {
         let rounded = round(table, changes, on_mismatch);
         let mismatches = mismatches(table, changes);
-        if let (OnMismatch::Error, Some((change, column))) = (on_mismatch, mismatches.first()) {
+        let is_error = |column: usize| on_mismatch.of(&table.columns[column]) == OnMismatch::Error;
+        if let Some((change, column)) = mismatches.iter().find(|(_, column)| is_error(*column)) {
             let (key, net) = &changes.changes[*change];
             return Err(mismatch_error(table, *column, value_of(net, *column), key.iter().cloned()));
         }
         let mut widened: Vec<usize> = mismatches.iter().map(|(_, column)| *column).collect();
-        widened.retain(|column| !on_mismatch.rejects(table.in_key(*column)));
+        widened.retain(|column| !on_mismatch.rejects(table, *column));
         widened.sort_unstable();
         widened.dedup();
         if !widened.is_empty() {
@@ -148,14 +149,15 @@ pub fn mismatch_error<'v>(
 }
 
 /// Returns true if the changes contain a value that does not fit its column in the mirror.
-pub fn has_mismatch(tables: &Tables, changes: &TableChanges) -> bool {
+/// `counts` selects the columns.
+pub fn has_mismatch(tables: &Tables, changes: &TableChanges, counts: fn(&MirrorColumn) -> bool) -> bool {
     let Some(table) = tables.position(&changes.table).map(|index| &tables[index]) else { return false };
+    let is_counted = |index: usize, value: &Value| is_mismatch(table, index, value) && counts(&table.columns[index]);
     changes.rows.iter().any(|change| match change {
-        RowChange::Insert(row) => row.iter().enumerate().any(|(index, value)| is_mismatch(table, index, value)),
-        RowChange::Update { new, .. } => new
-            .iter()
-            .enumerate()
-            .any(|(index, value)| value.as_ref().is_some_and(|value| is_mismatch(table, index, value))),
+        RowChange::Insert(row) => row.iter().enumerate().any(|(index, value)| is_counted(index, value)),
+        RowChange::Update { new, .. } => {
+            new.iter().enumerate().any(|(index, value)| value.as_ref().is_some_and(|value| is_counted(index, value)))
+        }
         RowChange::Delete(_) => false,
     })
 }

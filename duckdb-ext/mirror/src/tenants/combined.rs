@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
+use maniac_base::Version;
 use maniac_host::Session;
 use maniac_host::sessions::Lease;
 use maniac_host::sessions::Sessions;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Names, STATE_TABLE};
+use maniac_model::schema::{ColumnType, Names, STATE_TABLE};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 use maniac_sink::SchemaPin;
 use maniac_sink::{Target, state};
@@ -27,20 +28,33 @@ pub struct Member {
     pub target: Target,
     /// Differs from its earlier value if the tenant's tables or columns may have changed.
     pub revision: (u64, u64),
+    pub applied: Version,
+}
+
+/// A member's tables, as they were read.
+struct MemberTables {
+    revision: (u64, u64),
+    applied: Version,
+    tables: Vec<Table>,
 }
 
 struct Table {
     name: String,
     /// The names and types.
     columns: Vec<(String, String)>,
+    /// The columns with neither a declared type nor a value. They must not turn the numbers of
+    /// other tenants into texts.
+    blank: Vec<String>,
 }
 
 /// The views of one set of tenants.
 pub struct CombinedViews {
     sessions: Weak<Sessions>,
     target: Target,
-    /// The revision and the tables of each member, by its name.
-    members: BTreeMap<String, ((u64, u64), Vec<Table>)>,
+    /// The tables of each member, by its name.
+    members: BTreeMap<String, MemberTables>,
+    /// The members with a blank column that a view shows in another tenant's type.
+    watched: BTreeSet<String>,
     /// The query of each existing view, by its lower-case name. It is empty if it is unknown.
     views: BTreeMap<String, String>,
     is_stale: bool,
@@ -63,14 +77,30 @@ impl CombinedViews {
         })?;
         let views = names.into_iter().flatten().flatten().map(|name| (name.to_ascii_lowercase(), String::new()));
         let sessions = Arc::downgrade(sessions);
-        Ok(CombinedViews { sessions, target, members: BTreeMap::new(), views: views.collect(), is_stale: true })
+        Ok(CombinedViews {
+            sessions,
+            target,
+            members: BTreeMap::new(),
+            watched: BTreeSet::new(),
+            views: views.collect(),
+            is_stale: true,
+        })
+    }
+
+    /// Returns true if a change of rows alone may change a view's definition.
+    pub(super) fn depends_on_rows(&self) -> bool {
+        !self.watched.is_empty()
     }
 
     /// Makes the views match the members' tables. It does not call DuckDB if nothing has changed.
     /// After a failure, the other views are still updated, and the first error is returned.
     pub(super) fn refresh(&mut self, members: &[Member]) -> Result<()> {
-        let is_known =
-            |member: &Member| self.members.get(&member.tenant).is_some_and(|known| known.0 == member.revision);
+        let is_known = |member: &Member| {
+            self.members.get(&member.tenant).is_some_and(|known| {
+                known.revision == member.revision
+                    && (known.applied == member.applied || !self.watched.contains(&member.tenant))
+            })
+        };
         let changed: Vec<&Member> = members.iter().filter(|member| !is_known(member)).collect();
         if !self.is_stale && changed.is_empty() && members.len() == self.members.len() {
             return Ok(());
@@ -91,11 +121,22 @@ impl CombinedViews {
         for member in changed {
             outcomes.push(with_duckdb(&mut || {
                 let tables = session.in_transaction(|| read_tables(&session, &member.target))?;
-                self.members.insert(member.tenant.clone(), (member.revision, tables));
+                self.members.insert(
+                    member.tenant.clone(),
+                    MemberTables { revision: member.revision, applied: member.applied, tables },
+                );
                 Ok(())
             }));
         }
-        let queries = self.queries(members);
+        let mut watched = BTreeSet::new();
+        let queries = self.queries(members, &mut watched);
+        // A column may have got values while it was not watched.
+        if !watched.is_subset(&self.watched) {
+            self.watched.extend(watched);
+            drop(session);
+            return self.refresh(members);
+        }
+        self.watched = watched;
         let obsolete: Vec<String> = self.views.keys().filter(|key| !queries.contains_key(*key)).cloned().collect();
         for key in obsolete {
             outcomes.push(with_duckdb(&mut || {
@@ -132,22 +173,28 @@ impl CombinedViews {
     }
 
     /// Returns the name and the query of each view, by its lower-case name.
-    fn queries(&self, members: &[Member]) -> BTreeMap<String, (String, Sql)> {
+    fn queries(&self, members: &[Member], watched: &mut BTreeSet<String>) -> BTreeMap<String, (String, Sql)> {
         let mut inputs: BTreeMap<String, Vec<(&Member, &Table)>> = BTreeMap::new();
         for member in members {
-            for table in self.members.get(&member.tenant).into_iter().flat_map(|(_, tables)| tables) {
+            for table in self.members.get(&member.tenant).into_iter().flat_map(|known| &known.tables) {
                 inputs.entry(table.name.to_ascii_lowercase()).or_default().push((member, table));
             }
         }
-        inputs.into_iter().map(|(key, inputs)| (key, (inputs[0].1.name.clone(), self.union(&inputs)))).collect()
+        inputs
+            .into_iter()
+            .map(|(key, inputs)| (key, (inputs[0].1.name.clone(), self.union(&inputs, watched))))
+            .collect()
     }
 
     /// Each input selects `*`, so that the view stays valid when a tenant adds or drops a column.
-    fn union(&self, inputs: &[(&Member, &Table)]) -> Sql {
+    fn union(&self, inputs: &[(&Member, &Table)], watched: &mut BTreeSet<String>) -> Sql {
         let (mut types, mut names) = (BTreeMap::<String, BTreeSet<&str>>::new(), Names::default());
-        for (name, data_type) in inputs.iter().flat_map(|(_, table)| &table.columns) {
-            types.entry(name.to_ascii_lowercase()).or_default().insert(data_type);
-            names.keep(name);
+        for (_, table) in inputs {
+            for (name, data_type) in &table.columns {
+                let known = types.entry(name.to_ascii_lowercase()).or_default();
+                known.extend((!table.blank.contains(name)).then_some(data_type.as_str()));
+                names.keep(name);
+            }
         }
         let renamed = ident(&names.claim(TENANT_COLUMN));
         let select = |(member, table): &(&Member, &Table)| {
@@ -156,7 +203,15 @@ impl CombinedViews {
                 false => member.target.table(&table.name),
             };
             let casts = table.columns.iter().filter_map(|(name, data_type)| {
-                Some(sql!("{} AS {}", cast(name, data_type, &types[&name.to_ascii_lowercase()])?, ident(name)))
+                let types = &types[&name.to_ascii_lowercase()];
+                let value = if table.blank.contains(name) {
+                    let common = common_type(types)?;
+                    watched.insert(member.tenant.clone());
+                    cast_blank(name, common)
+                } else {
+                    cast(name, data_type, types)?
+                };
+                Some(sql!("{value} AS {}", ident(name)))
             });
             let casts: Vec<Sql> = casts.collect();
             if !casts.is_empty() {
@@ -176,10 +231,28 @@ impl CombinedViews {
     }
 }
 
+/// Returns the type that holds all tenants' values, unless it is VARCHAR.
+fn common_type<'t>(types: &BTreeSet<&'t str>) -> Option<&'t str> {
+    match Vec::from_iter(types.iter().copied())[..] {
+        ["BIGINT", "DOUBLE"] => Some("DOUBLE"),
+        [only] if only != "VARCHAR" => Some(only),
+        _ => None,
+    }
+}
+
+/// Converts a blank column. A value of another type fails until the view has been replaced.
+fn cast_blank(name: &str, common: &str) -> Sql {
+    let message = literal(&format!("a tenant's column {name} is changing its type: run the query again"));
+    let (column, expected, common) = (ident(name), literal(common), Sql::unchecked(common));
+    sql!(
+        "CASE WHEN {column} IS NULL OR typeof({column}) = {expected} THEN {column}::{common} ELSE error({message}) END"
+    )
+}
+
 /// Returns the conversion of a column to a type that holds all tenants' values, if it needs one.
 fn cast(name: &str, own: &str, types: &BTreeSet<&str>) -> Option<Sql> {
     let column = ident(name);
-    match (own, types.iter().all(|data_type| matches!(*data_type, "BIGINT" | "DOUBLE"))) {
+    match (own, common_type(types).is_some()) {
         _ if types.len() == 1 => None,
         ("DOUBLE", true) | ("VARCHAR", false) => None,
         (_, true) => {
@@ -197,11 +270,21 @@ fn read_tables(session: &Session, target: &Target) -> Result<Vec<Table>> {
     if !exists(STATE_TABLE) {
         return Ok(Vec::new());
     }
-    let mut names: BTreeSet<String> =
-        state::read_tables(session, target)?.iter().map(|table| table.name.clone()).collect();
+    let tables = state::read_tables(session, target)?;
+    let mut names: BTreeSet<String> = tables.iter().map(|table| table.name.clone()).collect();
     let mapper = Mapper::read(session, target)?.unwrap_or_default();
     names.extend(mapper.stopped().values().filter_map(|stopped| stopped.table.clone()));
-    let describe = |name: String| Ok(Table { columns: target.describe(session, &name)?, name });
+    let describe = |name: String| {
+        let (columns, mut blank) = (target.describe(session, &name)?, Vec::new());
+        for column in tables.iter().filter(|table| table.name == name).flat_map(|table| &table.columns) {
+            if column.column_type == ColumnType::Untyped && columns.contains(&(column.name.clone(), "VARCHAR".into())) {
+                let any =
+                    sql!("SELECT 'one' FROM {} WHERE {} IS NOT NULL LIMIT 1", target.table(&name), ident(&column.name));
+                blank.extend(session.value(&any)?.is_none().then(|| column.name.clone()));
+            }
+        }
+        Ok(Table { name, columns, blank })
+    };
     let is_readable = |name: &String| exists(name) || session.bind(&sql!("FROM {}", target.table(name))).is_ok();
     names.into_iter().filter(is_readable).map(describe).collect()
 }

@@ -326,7 +326,7 @@ impl TenantSet {
     pub fn refresh_views(&self) -> Result<()> {
         let Some(mut views) = self.views.as_ref().map(Mutex::lock) else { return Ok(()) };
         let changes = Some((self.inner.lock().changes, TABLE_CHANGES.load(Ordering::SeqCst)));
-        if self.inner.lock().combined == changes {
+        if self.inner.lock().combined == changes && !views.depends_on_rows() {
             return Ok(());
         }
         let outcome = views.refresh(&self.members());
@@ -340,12 +340,12 @@ impl TenantSet {
     fn members(&self) -> Vec<Member> {
         let inner = self.inner.lock();
         let member = |(name, tenant): (&String, &Tenant)| {
-            let table_changes = match &tenant.mirror {
-                TenantMirror::Attached(mirror) if !tenant.is_released => mirror.table_changes(),
+            let (table_changes, applied) = match &tenant.mirror {
+                TenantMirror::Attached(mirror) if !tenant.is_released => (mirror.table_changes(), mirror.applied()),
                 _ => return None,
             };
             let target = self.target.with_schema(&tenant.mirror_name);
-            Some(Member { tenant: name.clone(), target, revision: (tenant.attempt, table_changes) })
+            Some(Member { tenant: name.clone(), target, revision: (tenant.attempt, table_changes), applied })
         };
         inner.tenants.iter().filter_map(member).collect()
     }

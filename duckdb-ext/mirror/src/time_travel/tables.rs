@@ -156,7 +156,7 @@ impl PastTables {
             job.take_failure()?;
             columns.extend(job.mismatches());
         }
-        columns.retain(|column| !self.on_mismatch.rejects(read.table.in_key(*column)));
+        columns.retain(|column| !self.on_mismatch.rejects(&read.table, *column));
         columns.sort_unstable();
         columns.dedup();
         // Another reference to the table may have widened it already.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::conversion::is_conversion;
 use super::mapping::{Mapping, Mappings};
 use crate::source::{SourceTable, TableChange};
 
@@ -216,7 +217,10 @@ impl Lineage {
             {
                 return Some(reason(column, column, other));
             }
-            let conceals = |column: &&String| !shows(Some(mapping), column) || mapping.computed.get(column).is_some();
+            let conceals = |column: &&String| {
+                !shows(Some(mapping), column)
+                    || mapping.computed.get(column).is_some_and(|value| !is_conversion(value, column))
+            };
             let is_copy = |columns: &[String]| {
                 resembles(original, columns)
                     || name.contains(&lower(other)) && !columns.is_empty() && shares_half(original, columns)

@@ -52,8 +52,6 @@ pub fn map_table(
         if !needed.contains(&input.to_ascii_lowercase()) {
             // An unused column is VARCHAR, so that no value causes a type mismatch.
             (column.column_type, column.narrower) = (ColumnType::Varchar, Vec::new());
-        } else if column.narrower.is_empty() {
-            column.column_type = ColumnType::of_declared(&column.declared);
         }
     }
     let outputs = columns.into_iter().map(|column| OutputColumn {
@@ -86,7 +84,7 @@ impl MirrorTable {
             let columns = table.columns.iter().enumerate().zip(&projection.inputs);
             let columns = columns.map(|((index, column), input)| {
                 let key = table.key.iter().position(|key| *key == index);
-                (input.to_ascii_lowercase(), column.column_type.to_string(), key)
+                (input.to_ascii_lowercase(), column.column_type.label(), key)
             });
             columns.filter(|(input, ..)| projection.needed.contains(input)).collect()
         };

@@ -53,9 +53,14 @@ impl MirrorColumn {
         self.narrower.push(std::mem::replace(&mut self.column_type, column_type));
     }
 
+    /// Returns true if the values decide the type, because the declaration names none.
+    pub fn is_inferred(&self) -> bool {
+        *self.narrower.first().unwrap_or(&self.column_type) == ColumnType::Untyped
+    }
+
     /// Formats the earlier and current types, as in `BIGINT -> DOUBLE`.
     pub fn steps(&self) -> String {
-        let steps = self.narrower.iter().chain([&self.column_type]).map(ToString::to_string);
+        let steps = self.narrower.iter().chain([&self.column_type]).map(|step| step.label());
         steps.collect::<Vec<_>>().join(ARROW)
     }
 
@@ -184,6 +189,12 @@ impl MirrorTable {
     /// Returns true if the column with this index is part of the key.
     pub fn in_key(&self, index: usize) -> bool {
         self.key.contains(&index)
+    }
+
+    /// Returns true if an expression of the mapping reads the column with this index.
+    pub fn is_read(&self, index: usize) -> bool {
+        let name = &self.columns[index].source;
+        self.projection.as_ref().is_some_and(|projection| projection.read.contains(&name.to_ascii_lowercase()))
     }
 
     /// Formats the values of the key columns as a JSON object.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::convert::fit;
 use super::decimal::Decimal;
-use super::{ColumnType, MirrorColumn};
+use super::{ColumnType, MirrorColumn, MirrorTable};
 use crate::source::BorrowedValue as Value;
 
 /// The policy for a value that its mirror column cannot hold.
@@ -28,9 +28,14 @@ pub enum OnMismatch {
 }
 
 impl OnMismatch {
-    /// Returns true if a mismatching value goes to the rejects table.
-    pub fn rejects(self, in_key: bool) -> bool {
-        self == OnMismatch::Null && !in_key
+    /// Returns the policy for one column. No value violates a type that was only inferred.
+    pub fn of(self, column: &MirrorColumn) -> OnMismatch {
+        if column.is_inferred() { OnMismatch::Widen } else { self }
+    }
+
+    /// Returns true if a mismatching value in the column with this index goes to the rejects table.
+    pub fn rejects(self, table: &MirrorTable, index: usize) -> bool {
+        self.of(&table.columns[index]) == OnMismatch::Null && !table.in_key(index)
     }
 
     /// Returns the scale to which the column's values are rounded, if they are.

@@ -1,5 +1,6 @@
 //! Converts source names, types and values to DuckDB's, and plans schema changes.
 
+mod conversion;
 mod layout;
 mod lineage;
 mod literal;

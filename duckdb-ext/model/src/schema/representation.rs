@@ -51,6 +51,7 @@ impl Representation {
             }
         };
         match (self, value, column) {
+            (R::Blob, Value::Blob(bytes), T::Wkb) => fitted.cell() == Cell::Bytes(bytes),
             (_, Value::Null, _) | (R::Integer, Value::Integer(_), _) | (R::Blob, Value::Blob(_), _) => true,
             (R::Real, Value::Real(number), _) => converts_to(*number),
             (R::Numeric, Value::Real(number), _) => number.fract() != 0.0 && converts_to(*number),
@@ -82,8 +83,8 @@ impl ColumnProfile {
             T::Boolean | T::BigInt | T::HugeInt => vec![R::Integer],
             T::Double | T::Decimal { .. } => vec![R::Real, R::Integer, R::Numeric],
             T::Varchar => vec![R::Text, R::Integer, R::Real, R::Numeric],
-            T::Json | T::Uuid | T::Time => vec![R::Text],
-            T::Blob => vec![R::Blob],
+            T::Untyped | T::Json | T::Uuid | T::Time => vec![R::Text],
+            T::Blob | T::Wkb => vec![R::Blob],
             T::Date => vec![R::Time(TimeFormat::DATE)],
             T::Timestamp => TimeFormat::all().map(R::Time).chain([R::Instant, R::UnixSeconds]).collect(),
         };

@@ -6,9 +6,8 @@
 //!   DATE ── TIMESTAMP ──────────────────────────────────────────────┘
 //! ```
 //!
-//! A DATE, TIME or TIMESTAMP column that holds only numbers, such as the milliseconds that Prisma
-//! writes, is widened like a BIGINT.
-//! numbers to everybody but Prisma.
+//! A column of another type, or of none, becomes a BIGINT or a later type if it holds only numbers,
+//! such as the milliseconds that Prisma writes into a DATETIME.
 //!
 //! A column takes the first later type that holds all its values. `load::narrow` may undo that.
 //! A DOUBLE holds integers up to 2^53.
@@ -16,7 +15,10 @@
 use super::convert::{EXACT_IN_DOUBLE, fit};
 use super::decimal::{Decimal, MAX_WIDTH};
 use super::{ColumnType, MirrorColumn};
-use crate::source::BorrowedValue as Value;
+use crate::error::Result;
+use crate::source::{BorrowedValue as Value, Reader};
+
+const ROWS_PER_READ: usize = 2048;
 
 /// The number of integer digits in a DECIMAL that replaces a BIGINT.
 const BIGINT_DIGITS: u32 = 19;
@@ -26,6 +28,8 @@ const BIGINT_DIGITS: u32 = 19;
 pub struct ValueProfile {
     family: Family,
     rounded: Option<u32>,
+    /// True if a value is a number.
+    numbers: bool,
     /// True if a value is not a number.
     strangers: bool,
     /// True if a value is not a valid TIMESTAMP.
@@ -41,7 +45,7 @@ pub struct ValueProfile {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Family {
-    /// Numeric types, and time types, whose values may all be numbers.
+    /// Numeric types, and others whose values may all be numbers.
     Numbers,
     /// DATE, which widens to TIMESTAMP if possible, and otherwise like a number.
     Dates,
@@ -56,7 +60,7 @@ impl ValueProfile {
         use ColumnType as T;
         let family = match column {
             T::Boolean | T::BigInt | T::Double | T::HugeInt | T::Decimal { .. } => Family::Numbers,
-            T::Time | T::Timestamp => Family::Numbers,
+            T::Time | T::Timestamp | T::Untyped | T::Blob | T::Uuid => Family::Numbers,
             T::Date => Family::Dates,
             _ => Family::None,
         };
@@ -72,6 +76,31 @@ impl ValueProfile {
         }
     }
 
+    /// Adds a reader's values, with one profile for each of its columns, until all are decided.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read.
+    pub fn count_all(profiles: &mut [ValueProfile], reader: &mut dyn Reader) -> Result<()> {
+        while !profiles.iter().all(ValueProfile::is_decided) {
+            let read = reader.read(ROWS_PER_READ, &mut |_, rows| {
+                for (column, profile) in profiles.iter_mut().enumerate().filter(|(_, profile)| !profile.is_decided()) {
+                    (0..rows.len()).for_each(|row| profile.count(&rows.value(row, column)));
+                }
+                Ok(())
+            })?;
+            if read == 0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the type of a column that has these values and no declared type.
+    pub fn inferred_type(&self) -> ColumnType {
+        let column = MirrorColumn { column_type: ColumnType::Untyped, ..MirrorColumn::default() };
+        if self.numbers { self.next_type(&column, true) } else { ColumnType::Varchar }
+    }
+
     /// Adds a value.
     pub fn count(&mut self, value: &Value<'_>) {
         match value {
@@ -83,6 +112,7 @@ impl ValueProfile {
     }
 
     fn count_number(&mut self, value: &Value<'_>) {
+        self.numbers = true;
         match value {
             Value::Integer(number) => self.max = self.max.max(number.unsigned_abs()),
             _ => self.fractions = true,
@@ -114,7 +144,7 @@ impl ValueProfile {
             (_, T::Decimal { width, scale }) => {
                 Vec::from_iter(self.decimal(u32::from(width - scale), u32::from(scale)))
             }
-            (_, T::Boolean | T::BigInt | T::Double | T::HugeInt | T::Date | T::Time | T::Timestamp) => {
+            _ if self.family != Family::None => {
                 let steps = [T::Boolean, T::BigInt, T::Double, T::HugeInt];
                 let own = steps.iter().position(|step| *step == current).unwrap_or(0);
                 let known = steps[own + 1..].iter().copied().filter(|step| has_hugeint || *step != T::HugeInt);

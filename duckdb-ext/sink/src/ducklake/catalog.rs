@@ -206,7 +206,7 @@ fn bounds_of(row: &TextRow, column: &MirrorColumn) -> Option<ColumnStats> {
     };
     let bounds = ColumnStats {
         column: id.parse().ok()?,
-        column_type: column.column_type,
+        column_type: column.column_type.physical(),
         has_null: has_null.as_ref().map(|has_null| has_null == "true"),
         min: min.clone(),
         max: max.clone(),

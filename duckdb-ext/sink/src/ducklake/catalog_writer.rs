@@ -133,7 +133,8 @@ impl CatalogWriter {
     pub fn expect_insert(&mut self, faults: Faults, insertions: Option<&Insertions<'_>>, tables: &Tables) {
         self.expected = None;
         let Some(insertions) = insertions else { return };
-        let bounded = |index: &usize| tables[*index].columns.iter().all(|column| is_bounded(column.column_type));
+        let bounded =
+            |index: &usize| tables[*index].columns.iter().all(|column| is_bounded(column.column_type.physical()));
         if self.location.is_none() || !insertions.iter().all(|(index, _)| bounded(index)) {
             return;
         }

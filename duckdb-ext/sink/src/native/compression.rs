@@ -31,7 +31,8 @@ pub fn fsst_columns(
     table: &MirrorTable,
     scan: &Arc<dyn TableScan>,
 ) -> Result<Vec<usize>> {
-    let texts = table.columns.iter().enumerate().filter(|(_, column)| column.column_type == ColumnType::Varchar);
+    let texts =
+        table.columns.iter().enumerate().filter(|(_, column)| column.column_type.physical() == ColumnType::Varchar);
     let indexes: Vec<usize> = texts.map(|(index, _)| index).collect();
     if indexes.is_empty() || scan.parts() < MIN_PARTS {
         return Ok(Vec::new());

@@ -114,7 +114,7 @@ impl<'c> Update<'c> {
 }
 
 fn is_text(column: ColumnType) -> bool {
-    matches!(column, ColumnType::Varchar | ColumnType::Blob)
+    matches!(column.physical(), ColumnType::Varchar | ColumnType::Blob)
 }
 
 /// Returns the weight of a value towards `MAX_VALUES`. Returns `None` for types whose source text

@@ -33,7 +33,11 @@ impl Form {
     pub fn of(column: &Column, encoding: Encoding) -> Form {
         let (declared, holds_numbers) = (&column.declared_type, column.affinity != Affinity::Text);
         match encoding.is_typed() {
-            true => Form::Declared { kind: ColumnType::of_declared(declared), holds_numbers, unit: encoding.time_unit },
+            true => Form::Declared {
+                kind: ColumnType::of_declared(declared).physical(),
+                holds_numbers,
+                unit: encoding.time_unit,
+            },
             false => Form::Stored { is_blob: declared.to_ascii_uppercase().contains("BLOB") },
         }
     }

@@ -1,0 +1,101 @@
+//! Recognizes expressions that only give a column another type.
+//!
+//! ```text
+//!   value := operand { "::" type }
+//!   operand := column | "(" value ")" | [TRY_]CAST "(" value AS type ")"
+//!            | function "(" value [ "," string ] ")"
+//! ```
+//!
+//! Any other expression may be a hash or a mask, so the grammar errs towards rejecting.
+
+/// Functions whose result is their first argument in another format.
+const FUNCTIONS: [&str; 11] = [
+    "st_geomfromwkb",
+    "st_geomfromtext",
+    "st_geomfromgeojson",
+    "st_aswkb",
+    "st_astext",
+    "st_asgeojson",
+    "st_setcrs",
+    "epoch_ms",
+    "to_timestamp",
+    "strptime",
+    "try_strptime",
+];
+
+/// Limits the recursion.
+const MAX_PARENTHESES: usize = 64;
+
+/// Returns true if the expression consists of the column, casts and conversion functions.
+pub fn is_conversion(expression: &str, column: &str) -> bool {
+    let (expression, column) = (expression.to_ascii_lowercase(), column.to_ascii_lowercase());
+    expression.matches('(').count() <= MAX_PARENTHESES
+        && value(&expression, &column).is_some_and(|rest| rest.trim().is_empty())
+}
+
+/// Like the functions below, this returns the text after the construct that it is named for.
+fn value<'t>(text: &'t str, column: &str) -> Option<&'t str> {
+    let mut rest = operand(text, column)?;
+    while let Some(cast) = sign(rest, "::") {
+        rest = data_type(cast)?;
+    }
+    Some(rest)
+}
+
+fn operand<'t>(text: &'t str, column: &str) -> Option<&'t str> {
+    let (name, rest) = word(text);
+    let Some(inner) = sign(rest, "(") else {
+        return keyword(text, column).or_else(|| sign(text, &format!("\"{}\"", column.replace('"', "\"\""))));
+    };
+    let rest = value(inner, column)?;
+    let rest = match name {
+        "" => rest,
+        "cast" | "try_cast" => data_type(keyword(rest, "as")?)?,
+        // A slice removes a header, because no other part of a blob is valid WKB.
+        "st_geomfromwkb" => slice(rest).unwrap_or(rest),
+        _ if FUNCTIONS.contains(&name) => sign(rest, ",").map_or(Some(rest), string)?,
+        _ => return None,
+    };
+    sign(rest, ")")
+}
+
+fn data_type(text: &str) -> Option<&str> {
+    let mut rest = word(text).1;
+    for suffix in ["precision", "with", "without", "time", "zone"] {
+        rest = keyword(rest, suffix).unwrap_or(rest);
+    }
+    while let Some(inner) = sign(rest, "(").or_else(|| sign(rest, "[")) {
+        let end = string(inner).unwrap_or_else(|| inner.trim_start_matches(|c| matches!(c, '0'..='9' | ',' | ' ')));
+        rest = sign(end, ")").or_else(|| sign(end, "]"))?;
+    }
+    Some(rest)
+}
+
+/// Skips `[start:]`.
+fn slice(text: &str) -> Option<&str> {
+    let (inner, mut depth) = (sign(text, "[")?, 1);
+    let (bounds, rest) = inner.split_once(|c| {
+        depth += i32::from(c == '[') - i32::from(c == ']');
+        depth == 0
+    })?;
+    bounds.trim_end().ends_with(':').then_some(rest)
+}
+
+fn string(text: &str) -> Option<&str> {
+    Some(sign(text, "'")?.split_once('\'')?.1)
+}
+
+fn sign<'t>(text: &'t str, sign: &str) -> Option<&'t str> {
+    text.trim_start().strip_prefix(sign)
+}
+
+fn keyword<'t>(text: &'t str, keyword: &str) -> Option<&'t str> {
+    let (found, rest) = word(text);
+    (found == keyword).then_some(rest)
+}
+
+/// Splits the text after its first unquoted name, which may be empty.
+fn word(text: &str) -> (&str, &str) {
+    let text = text.trim_start();
+    text.split_at(text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len()))
+}
