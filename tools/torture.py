@@ -143,6 +143,7 @@ SUITES = {
     "mirror_copies": sql("mirror_histories::", f"{LONG} MANIAC_DIST='{TARGET}/copy-all'", [COPY_ALL], CASES=1),
     "mirror_kills": sql("mirror_kills::.*in_large", "MANIAC_ROUNDS=2", max_scale=32, ROWS=100_000),
     "stream_kills": sql("mirror_kills::.*(through_kills|batches)", max_scale=8, ROUNDS=6),
+    "virtual_tables": sql("orms::mirrors_of_virtual", STEPS=100),
     "mirror_numbers": sql("mirror_numbers::", CASES=4),
     "mapped_histories": sql("mapped_histories::", LONG, CASES=1),
     "history_batches": sql("history_batches::", CASES=2),

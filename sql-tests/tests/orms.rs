@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use maniac_sql_tests::python::run_cases;
 use maniac_sql_tests::tools::{python, workspace_root};
 use maniac_sql_tests::{Expect, Kind, Session, Tools};
 
@@ -122,6 +123,11 @@ fn sqlite_vec_is_merged_exactly_and_left_out_of_mirrors() {
     let mut duckdb = Session::new(Kind::Duckdb, &Tools::find(), directory.path());
     duckdb.text("CALL maniac_attach('shop.maniac')");
     assert_eq!(duckdb.text("SELECT table_name FROM duckdb_tables() WHERE table_name LIKE 'v%'"), "v_own");
+}
+
+#[test]
+fn mirrors_of_virtual_tables_equal_their_modules() {
+    run_cases("virtual_tables.py", &["store", "file", "lake"]);
 }
 
 #[test]

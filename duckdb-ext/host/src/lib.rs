@@ -47,6 +47,7 @@ mod table_function;
 mod text_function;
 mod vector;
 mod vector_copy;
+mod vector_function;
 
 pub use activity::Activity;
 pub use background::BackgroundStatement;
@@ -75,3 +76,4 @@ pub use scan_function::{Columns, Producer, Scan, ScanFunction, ScanPlan, registe
 pub use session::{Prepared, Session};
 pub use table_function::{Args, DynamicFunction, Field, Function, Kind, Parameter, Rows, parse_seconds, register};
 pub use text_function::{Texts, register_texts};
+pub use vector_function::register_vector;

@@ -7,9 +7,9 @@ use std::{ptr, slice};
 
 use libduckdb_sys as ffi;
 
-use super::allocation::assign_string;
+use super::allocation::{assign_string, reserve_list};
 use super::owned::{LogicalType, take_text};
-use maniac_model::schema::{Cell, ColumnType};
+use maniac_model::schema::{Cell, ColumnType, Element};
 
 /// How a column's vector stores its values.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -22,6 +22,7 @@ pub(super) enum Storage {
     Uuid,
     F64,
     Text,
+    List(Element),
 }
 
 /// The maximum length of a string that DuckDB stores inline, in bytes.
@@ -118,6 +119,13 @@ impl ColumnVector {
         unsafe {
             let data = self.data;
             match (self.storage, cell) {
+                (Storage::List(element), Cell::Null) => {
+                    self.write_list(row, element, &[]);
+                    self.write_null(row);
+                }
+                (Storage::List(element), Cell::Bytes(bytes)) if bytes.len().is_multiple_of(element.size()) => {
+                    self.write_list(row, element, bytes);
+                }
                 (_, Cell::Null) => self.write_null(row),
                 (Storage::Bool, Cell::Bool(value)) => data.cast::<bool>().add(row).write(*value),
                 (Storage::I64, Cell::Integer(value)) => data.cast::<i64>().add(row).write(*value),
@@ -144,6 +152,22 @@ impl ColumnVector {
             }
         }
         true
+    }
+
+    /// # Safety
+    /// As for `write`. The vector is a list of `element`, and `bytes` holds whole elements.
+    unsafe fn write_list(&mut self, row: usize, element: Element, bytes: &[u8]) {
+        const { assert!(cfg!(target_endian = "little")) };
+        // SAFETY: guaranteed by the caller. The child's buffer is looked up after it has grown.
+        unsafe {
+            let (offset, length) =
+                (ffi::duckdb_list_vector_get_size(self.vector), (bytes.len() / element.size()) as u64);
+            reserve_list(self.vector, offset + length);
+            ffi::duckdb_list_vector_set_size(self.vector, offset + length);
+            let child = ffi::duckdb_vector_get_data(ffi::duckdb_list_vector_get_child(self.vector)).cast::<u8>();
+            ptr::copy_nonoverlapping(bytes.as_ptr(), child.add(offset as usize * element.size()), bytes.len());
+            self.data.cast::<ffi::duckdb_list_entry>().add(row).write(ffi::duckdb_list_entry { offset, length });
+        }
     }
 
     /// # Safety
@@ -216,11 +240,17 @@ pub(super) fn logical_type_of(column: ColumnType) -> LogicalType {
         ColumnType::Time => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIME,
         ColumnType::Timestamp => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP,
         ColumnType::Uuid => ffi::DUCKDB_TYPE_DUCKDB_TYPE_UUID,
+        ColumnType::Vector(Element::Float) => ffi::DUCKDB_TYPE_DUCKDB_TYPE_FLOAT,
+        ColumnType::Vector(Element::TinyInt) => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TINYINT,
     };
     // SAFETY: the guard owns the new type. JSON is a VARCHAR with that alias.
     unsafe {
         let logical = match column {
             ColumnType::Decimal { width, scale } => ffi::duckdb_create_decimal_type(width, scale),
+            ColumnType::Vector(_) => {
+                let element = LogicalType(ffi::duckdb_create_logical_type(id));
+                ffi::duckdb_create_list_type(element.0)
+            }
             _ => ffi::duckdb_create_logical_type(id),
         };
         if column == ColumnType::Json {
@@ -256,6 +286,7 @@ pub(super) unsafe fn column_type_of(logical: ffi::duckdb_logical_type) -> Option
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIME => ColumnType::Time,
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP => ColumnType::Timestamp,
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_UUID => ColumnType::Uuid,
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_LIST => ColumnType::Vector(element_of(logical)?),
             _ => return None,
         })
     }
@@ -277,6 +308,8 @@ pub(super) unsafe fn storage_of(logical: ffi::duckdb_logical_type) -> Option<Sto
         ffi::DUCKDB_TYPE_DUCKDB_TYPE_DOUBLE => Storage::F64,
         ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR | ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB => Storage::Text,
         ffi::DUCKDB_TYPE_DUCKDB_TYPE_UUID => Storage::Uuid,
+        // SAFETY: the type is a list.
+        ffi::DUCKDB_TYPE_DUCKDB_TYPE_LIST => Storage::List(unsafe { element_of(logical) }?),
         // SAFETY: the type is a DECIMAL, which has a width.
         ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL => match unsafe { ffi::duckdb_decimal_width(logical) } {
             0..=4 => Storage::I16,
@@ -286,4 +319,18 @@ pub(super) unsafe fn storage_of(logical: ffi::duckdb_logical_type) -> Option<Sto
         },
         _ => return None,
     })
+}
+
+/// # Safety
+/// `list` is a live list type.
+unsafe fn element_of(list: ffi::duckdb_logical_type) -> Option<Element> {
+    // SAFETY: guaranteed by the caller; the guard owns the child type.
+    unsafe {
+        let child = LogicalType(ffi::duckdb_list_type_child_type(list));
+        match ffi::duckdb_get_type_id(child.0) {
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_FLOAT => Some(Element::Float),
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_TINYINT => Some(Element::TinyInt),
+            _ => None,
+        }
+    }
 }

@@ -39,6 +39,7 @@ pub use apply::mapper::{Evolution, Stage};
 pub use apply::source_views::SourceView;
 pub use apply::state::AlteredColumn;
 pub use bootstrap::attach::attach;
+pub use bootstrap::named_tables::check_selected;
 pub use bootstrap::overlay::{ForkTables, ForkedMirror, fork};
 pub use bootstrap::summary::MirrorSummary;
 pub use branches::{AllBranchesQuery, BranchDifference};

@@ -1,7 +1,8 @@
 //! Decodes a branch's log entries into commits.
 
 use std::collections::HashSet;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 
 use maniac_base::{Kind, Version};
 use maniac_changeset::{Change, ChangesetError, Item, Op, Reader, Record, TableHeader, Target};
@@ -10,7 +11,8 @@ use maniac_sqlite_format::{Selection, Table};
 use maniac_store::{Entry, Snapshot, Unreadable};
 
 use super::store::LocalSource;
-use super::tables::table_changes;
+use super::tables::{is_needed, table_changes};
+use super::virtual_tables::{VirtualTables, filtered_name};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{
     Backlog, BorrowedValue, Commit, Commits, DecodeFilter, Extent, RowChange, SquashFilter, TableChange, TableChanges,
@@ -27,18 +29,26 @@ pub struct LocalCommits {
     wanted: TableFilter,
     /// The last readable version, while the entries after it are unreadable.
     gap: Option<Version>,
+    /// Those of the last commit.
+    virtual_tables: VirtualTables,
 }
 
 impl LocalCommits {
     pub fn new(source: LocalSource, follower: Follower, wanted: TableFilter) -> LocalCommits {
-        LocalCommits { source, follower, wanted, gap: None }
+        LocalCommits { source, follower, wanted, gap: None, virtual_tables: VirtualTables::default() }
     }
 
     /// Returns the reason why an entry's changes to the wanted tables cannot be read. The first
     /// readable entry after a gap is rewritten to include all changes since the start of the gap.
     fn unreadable_reason(&self, entry: &mut Entry) -> std::result::Result<Option<String>, HistoryError> {
         let names = |table: &Unreadable| [table.table.clone(), table.was.clone()].into_iter().flatten();
-        let is_wanted = |table: &&Unreadable| table.table.is_none() || names(table).any(|name| (self.wanted)(&name));
+        let is_needed = |name: String| {
+            let schema = |at| self.source.stream().schema(at).unwrap_or_default();
+            [self.gap.unwrap_or(entry.base), entry.version]
+                .into_iter()
+                .any(|at| is_needed(&schema(at), &name, &self.wanted))
+        };
+        let is_wanted = |table: &&Unreadable| table.table.is_none() || names(table).any(is_needed);
         if let Some(table) = entry.unreadable.iter().find(is_wanted) {
             return Ok(Some(table.reason.clone()));
         }
@@ -60,7 +70,9 @@ impl Commits for LocalCommits {
     fn next(&mut self, follows: DecodeFilter<'_>) -> Result<Option<Commit>> {
         let source = self.source.clone();
         let failed = |error| source.of_history(error);
-        let mut wanted = |version, table: &Table, extent| follows(version, &table.name, extent);
+        let mut wanted = |version, table: &Table, extent| {
+            filtered_name(table, extent, &*self.wanted).is_some_and(|name| follows(version, name, extent))
+        };
         let Some(entry) = self.follower.next_wanted(&mut wanted) else { return Ok(None) };
         let mut entry = entry.map_err(failed)?;
         if let Some(reason) = self.unreadable_reason(&mut entry).map_err(failed)? {
@@ -69,13 +81,14 @@ impl Commits for LocalCommits {
             return Ok(Some(Commit { unreadable: Some(reason), ..commit }));
         }
         self.gap = None;
-        read(&source, entry, follows).map(Some)
+        read(&source, entry, &self.wanted, &mut self.virtual_tables, follows).map(Some)
     }
 }
 
 pub struct LocalBacklog {
     pub source: LocalSource,
     pub backlog: maniac_history::Backlog,
+    pub wanted: TableFilter,
 }
 
 impl Backlog for LocalBacklog {
@@ -88,14 +101,17 @@ impl Backlog for LocalBacklog {
     }
 
     fn squash(self: Box<Self>, filter: SquashFilter<'_>) -> Result<Option<Commit>> {
-        let LocalBacklog { source, backlog } = *self;
+        let LocalBacklog { source, backlog, wanted } = *self;
         let (first, transactions) = (backlog.first, backlog.transactions);
-        let mut wanted = |version, table: &Table, extent| filter(version, &table.name, extent);
-        let Some(entry) = backlog.coalesce(&mut wanted).map_err(|error| source.of_history(error))? else {
+        let mut decodes = |version, table: &Table, extent| {
+            filtered_name(table, extent, &*wanted)
+                .map_or(ControlFlow::Continue(false), |name| filter(version, name, extent))
+        };
+        let Some(entry) = backlog.coalesce(&mut decodes).map_err(|error| source.of_history(error))? else {
             return Ok(None);
         };
         // The filter has already chosen the tables to decode.
-        let commit = read(&source, entry, &mut |_, _, _| true)?;
+        let commit = read(&source, entry, &wanted, &mut VirtualTables::default(), &mut |_, _, _| true)?;
         Ok(Some(Commit { first, transactions, ..commit }))
     }
 }
@@ -112,13 +128,33 @@ fn corrupt_changeset(version: Version) -> impl Fn(ChangesetError) -> Error {
     move |error| Error::with_kind(Kind::Corrupt, format!("the changes of version {version}: {error}"))
 }
 
-fn read(source: &LocalSource, mut entry: Entry, follows: DecodeFilter<'_>) -> Result<Commit> {
+/// Decodes an entry, and brings `virtual_tables` to its version.
+fn read(
+    source: &LocalSource,
+    mut entry: Entry,
+    wanted: &TableFilter,
+    virtual_tables: &mut VirtualTables,
+    follows: DecodeFilter<'_>,
+) -> Result<Commit> {
     let schema = source.stream().schema_change(&entry).map_err(|error| source.of_history(error))?;
     let newer = schema.as_ref().map(|schema| &*schema.after);
     if let Some(changeset) = source.records.changeset(&entry, newer, |at| source.snapshot(at))? {
         entry.changeset = changeset;
     }
-    commit_of(&entry, schema.as_ref().map(table_changes), follows).map_err(corrupt_changeset(entry.version))
+    let current = source.stream().schema(entry.version).map_err(|error| source.of_history(error))?;
+    if !Arc::ptr_eq(&virtual_tables.schema, &current) {
+        *virtual_tables = VirtualTables::of(&current, &**wanted);
+    }
+    let mut follows = |version, name: &str, extent| {
+        let name = virtual_tables.shadow(name).map_or(Some(name), |table| filtered_name(table, extent, &**wanted));
+        name.is_some_and(|name| follows(version, name, extent))
+    };
+    let mut commit = commit_of(&entry, schema.as_ref().map(table_changes), &mut follows)
+        .map_err(corrupt_changeset(entry.version))?;
+    let former = schema.map(|schema| VirtualTables::of(&schema.before, &**wanted));
+    let snapshots = || Ok([source.snapshot(entry.since)?, source.snapshot(entry.version)?]);
+    virtual_tables.rewrite(former.as_ref().unwrap_or(virtual_tables), &mut commit, snapshots)?;
+    Ok(commit)
 }
 
 fn commit_of(

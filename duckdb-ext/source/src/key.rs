@@ -7,8 +7,8 @@ use maniac_sqlite_format::{Collation, Table};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Key;
 
-/// Returns the given values in the order of the table's key.
-pub fn resolve(table: &Table, given: &Key) -> Result<Vec<Value<'static>>> {
+/// Returns the given values in the order of the table's key. Errors call the table `name`.
+pub fn resolve(name: &str, table: &Table, given: &Key) -> Result<Vec<Value<'static>>> {
     let columns = table.key_columns();
     let names: Vec<&str> = match columns.as_slice() {
         [] => vec![ROWID_COLUMN],
@@ -20,7 +20,7 @@ pub fn resolve(table: &Table, given: &Key) -> Result<Vec<Value<'static>>> {
             _ => format!("{{{}}}", names.iter().map(|name| format!("'{name}': ...")).collect::<Vec<_>>().join(", ")),
         };
         let names = names.join(", ");
-        Error::input(format!("{why}: the key of table {} is ({names}), so give key := {example}", table.name))
+        Error::input(format!("{why}: the key of table {name} is ({names}), so give key := {example}"))
     };
     if let Some(part) = table.key.iter().find(|part| matches!(part.collation, Collation::Other(_))) {
         let column = &table.columns[part.column].name;

@@ -11,6 +11,7 @@ mod scan;
 mod store;
 mod tables;
 pub mod tenants;
+mod virtual_tables;
 
 pub use follow::{follow, store_of};
 pub use local::open;

@@ -18,7 +18,8 @@ use super::follow::of_follower;
 use super::key::resolve;
 use super::scan::{PageScan, layout_of};
 use super::store::{LocalSource, of_store};
-use super::tables::{is_mirrored, source_table};
+use super::tables::{is_mirrored, is_needed, refusal, source_table, virtual_table};
+use super::virtual_tables::{RowReader, VirtualTables, scan_of};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Key;
 use maniac_model::source::{
@@ -115,6 +116,8 @@ impl Source for LocalSource {
         let made = match_tables(&old, &*self.schema(to)?).into_iter().filter(|pair| pair.old.is_none());
         let remade = made.filter_map(|pair| pair.new).filter(|table| old.table(&table.name).is_some());
         commit.left_out.extend(remade.map(|table| table.name.clone()));
+        let [old, new] = [old, self.schema(to)?].map(|schema| VirtualTables::of(&schema, &|_, _| true));
+        new.rewrite(&old, &mut commit, || Ok([before.clone(), after.clone()]))?;
         Ok(Some(commit))
     }
 
@@ -131,14 +134,23 @@ impl Source for LocalSource {
             .collect())
     }
 
-    fn backlog(&self, after: Version) -> Result<Option<Box<dyn Backlog>>> {
+    fn backlog(&self, after: Version, wanted: TableFilter) -> Result<Option<Box<dyn Backlog>>> {
         let backlog = self.stream().backlog(after).map_err(|error| self.of_history(error))?;
-        Ok(backlog.map(|backlog| -> Box<dyn Backlog> { Box::new(LocalBacklog { source: self.clone(), backlog }) }))
+        Ok(backlog
+            .map(|backlog| -> Box<dyn Backlog> { Box::new(LocalBacklog { source: self.clone(), backlog, wanted }) }))
     }
 
     fn tables(&self, at: Version) -> Result<Vec<SourceTable>> {
         let schema = self.schema(at)?;
-        Ok(schema.tables.iter().filter(|table| is_mirrored(table)).map(|table| source_table(table)).collect())
+        let tables = schema.tables.iter().filter_map(|table| match is_mirrored(table) {
+            true => Some(source_table(table)),
+            false => Some(virtual_table(&schema, table)?.source.clone()),
+        });
+        Ok(tables.collect())
+    }
+
+    fn refusal(&self, at: Version, name: &str) -> Result<Option<String>> {
+        Ok(refusal(&*self.schema(at)?, name))
     }
 
     fn schema(&self, at: Version) -> Result<Arc<Schema>> {
@@ -149,7 +161,9 @@ impl Source for LocalSource {
         let reason = match Readable::read(&self.snapshot(at)?, Selection::Changeset, Trees::All, &[]) {
             Ok(readable) => {
                 let mut unsound = readable.unreadable().iter();
-                unsound.find(|table| wanted(&table.name)).map(|table| table.reason.clone())
+                unsound
+                    .find(|table| is_needed(&self.schema(at).unwrap_or_default(), &table.name, &wanted))
+                    .map(|table| table.reason.clone())
             }
             Err(error) => Some(error.reason()),
         };
@@ -168,7 +182,12 @@ impl Source for LocalSource {
         let database = Database::open(&snapshot).map_err(unreadable)?.ok_or_else(missing)?;
         let schema = self.schema(at)?;
         let found = schema.table(table).ok_or_else(missing)?;
-        Ok(Arc::new(PageScan::open(snapshot.clone(), &database, found, description.clone())?))
+        let open =
+            |stored: &Table| PageScan::open(snapshot.clone(), &database, stored, description.clone()).map(Arc::new);
+        Ok(match virtual_table(&schema, found) {
+            Some(table) => scan_of(open(&table.directory)?, table, schema, snapshot.clone()),
+            None => open(found)?,
+        })
     }
 
     fn seek(&self, at: Version, table: &str, key: &Key) -> Result<Arc<dyn TableScan>> {
@@ -177,12 +196,18 @@ impl Source for LocalSource {
         let missing = || self.unreadable(at, Kind::NotFound, &format!("no table {table}"));
         let schema = self.schema(at)?;
         let found = schema.table(table).ok_or_else(missing)?;
-        let key = resolve(found, key)?;
+        let assembled = virtual_table(&schema, found);
+        let (keyed, stored) = assembled.as_ref().map_or((&**found, found), |table| (&table.keyed, &table.directory));
+        let key = resolve(&found.name, keyed, key)?;
         let database = Database::open(&snapshot).map_err(unreadable)?.ok_or_else(missing)?;
-        let row = database.seek_row(&schema, found, &key).map_err(unreadable)?;
-        let (layout, row) = (layout_of(&database, found), row.map(|(page, index)| (page.no(), index)));
+        let row = database.seek_row(&schema, keyed, &key).map_err(unreadable)?;
+        let (layout, row) = (layout_of(&database, stored), row.map(|(page, index)| (page.no(), index)));
         let description = format!("{} at version {at} of branch {}", self.identity.location, self.identity.branch);
-        Ok(Arc::new(PageScan::of_row(snapshot.clone(), layout, row, description)))
+        let scan = Arc::new(PageScan::of_row(snapshot.clone(), layout, row, description));
+        Ok(match assembled {
+            Some(table) => scan_of(scan, table, schema, snapshot.clone()),
+            None => scan,
+        })
     }
 
     fn rows(&self, at: Version, table: &str, rowids: &[i64]) -> Result<Vec<Option<Row>>> {
@@ -192,6 +217,10 @@ impl Source for LocalSource {
         let database = Database::open(&snapshot).map_err(unreadable)?.ok_or_else(missing)?;
         let schema = self.schema(at)?;
         let found = schema.table(table).ok_or_else(missing)?;
+        if let Some(table) = virtual_table(&schema, found) {
+            let mut reader = RowReader::new(&schema, &table);
+            return rowids.iter().map(|rowid| reader.row(&database, *rowid).map_err(unreadable)).collect();
+        }
         let layout = layout_of(&database, found);
         let read = |rowids| self.rows_of(&database, found, &layout, at, rowids);
         // Counting the processors reads several files, which takes longer than reading a few rows.
@@ -242,11 +271,12 @@ impl Source for LocalSource {
         let renamed = || {
             let now = self.schema(self.head().ok()?).ok()?;
             let root = now.table(table)?.root;
-            schema.tables.iter().find(|then| then.root == root && now.table(&then.name).is_none())
+            schema.tables.iter().find(|then| root.0 != 0 && then.root == root && now.table(&then.name).is_none())
         };
         match (Database::open(&snapshot).map_err(unreadable)?, schema.table(table).or_else(renamed)) {
             (Some(database), Some(table)) if !table.without_rowid => {
-                database.last_rowid(table.root).map_err(unreadable)
+                let root = virtual_table(&schema, table).map_or(table.root, |table| table.directory.root);
+                if root.0 == 0 { Ok(None) } else { database.last_rowid(root).map_err(unreadable) }
             }
             _ => Ok(None),
         }

@@ -22,7 +22,7 @@ const MIN_PAGES_PER_RUN: usize = 32;
 const MAX_PAGES_PER_RUN: usize = 2048;
 
 /// The scan releases the memory-mapped log each time it has read about this many bytes.
-const RELEASED_BYTES: usize = 64 << 20;
+pub const RELEASED_BYTES: usize = 64 << 20;
 
 /// A sample reads this many ranges of `SAMPLE_PAGES` pages.
 const SAMPLE_RANGES: usize = 8;

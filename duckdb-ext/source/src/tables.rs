@@ -6,13 +6,44 @@ use maniac_changeset::ROWID_COLUMN;
 use maniac_diff::match_changed;
 use maniac_history::SchemaChange;
 use maniac_history::relations::declared;
-use maniac_sqlite_format::{Generated, KeyForm, Selection, Table, TableKind};
+use maniac_sqlite_format::{Generated, KeyForm, Schema, Selection, Table, TableKind};
 
-use maniac_model::source::{SourceColumn, SourceTable, TableChange, Value};
+use super::virtual_tables::{VirtualTable, define};
+use maniac_model::schema::ColumnType;
+use maniac_model::source::{SourceColumn, SourceTable, TableChange, TableFilter, Value};
 
 /// Returns true for an ordinary table, as opposed to a virtual or an internal one.
 pub fn is_mirrored(table: &Table) -> bool {
     matches!(table.kind, TableKind::Ordinary)
+}
+
+/// Returns the definition of a virtual table whose rows can be read.
+pub fn virtual_table(schema: &Schema, table: &Table) -> Option<Arc<VirtualTable>> {
+    matches!(table.kind, TableKind::Virtual { .. }).then(|| define(schema, table).ok().map(Arc::new))?
+}
+
+/// Returns true if the table is wanted, or stores a wanted virtual table.
+pub fn is_needed(schema: &Schema, name: &str, wanted: &TableFilter) -> bool {
+    let kind = schema.table(name).map(|table| &table.kind);
+    wanted(name, false) || matches!(kind, Some(TableKind::Shadow { of }) if wanted(of, true))
+}
+
+/// See `Source::refusal`.
+pub fn refusal(schema: &Schema, name: &str) -> Option<String> {
+    let Some(table) = schema.table(name) else {
+        let is_view = schema.rows.iter().any(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name));
+        return is_view.then(|| format!("{name} is a view, which stores no rows: name the tables that it reads"));
+    };
+    match &table.kind {
+        TableKind::Ordinary => None,
+        TableKind::Internal => Some(format!("{name} is internal to SQLite: leave it out, and query it in SQLite")),
+        TableKind::Shadow { of } => {
+            Some(format!("{name} is a shadow table of the virtual table {of}: name {of} instead"))
+        }
+        TableKind::Virtual { .. } => {
+            define(schema, table).err().map(|why| format!("the virtual table {name} cannot be read, because {why}"))
+        }
+    }
 }
 
 /// Returns a table's stored columns, preceded by the rowid if it declares no key.
@@ -42,7 +73,13 @@ pub fn source_table(table: &Table) -> SourceTable {
             },
         });
     }
-    SourceTable { name: table.name.clone(), columns, key, key_is_rowid }
+    for index in &key {
+        // DuckDB cannot index a list.
+        if matches!(ColumnType::of_declared(&columns[*index].declared), ColumnType::Vector(_)) {
+            columns[*index].declared = "BLOB".to_string();
+        }
+    }
+    SourceTable { name: table.name.clone(), columns, key, key_is_rowid, is_virtual: false }
 }
 
 /// Returns the changed tables, paired in the same way as in the commit's changeset.

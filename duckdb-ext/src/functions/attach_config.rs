@@ -54,7 +54,9 @@ impl AttachConfig {
         for (name, mapping) in self.config.tables.iter() {
             let Some(table) = tables.iter().find(|table| table.name.eq_ignore_ascii_case(name)) else {
                 let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
-                let message = format!("the source has no such table, only {}", known.join(", "));
+                let message = source
+                    .refusal(source.head()?, name)?
+                    .unwrap_or_else(|| format!("the source has no such table, only {}", known.join(", ")));
                 return Err(self.document.error_at(&format!("tables.{name}"), &message));
             };
             check_deterministic(session, table, mapping).map_err(|error| self.locate(error))?;

@@ -13,7 +13,7 @@ use crate::instance::Instance;
 use maniac_host::{
     ConstantFunction, Function, Kind, LookupFunction, Parameter, QueryFunction, ScanFunction, Session, bind_hold,
     register, register_constant, register_filter, register_lookup, register_number, register_query,
-    register_row_filter, register_scan, register_texts,
+    register_row_filter, register_scan, register_texts, register_vector,
 };
 use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::READ_FILTER;
@@ -98,6 +98,7 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     register_number(session, &AVERAGE)?;
     routing::register_all(session)?;
     register_texts(session)?;
+    register_vector(session)?;
     register_filter(session, &READ_FILTER)?;
     register_row_filter(session, &ROW_FILTER)?;
     register_filter(session, &KEY_FILTER)
@@ -113,7 +114,9 @@ fn describe_all() -> Vec<FunctionInfo> {
     let queries = QUERIES.iter().map(|query| describe_table(query.name, query.description, query.parameters));
     let scalar = |name, description, parameters| FunctionInfo { name, description, parameters, ..Default::default() };
     let lookups = LOOKUPS.iter().map(|at| scalar(at.name, at.description, at.parameters.map(String::from).into()));
-    let scalars = [scalar(VERSION.name, VERSION.description, Vec::new())].into_iter().chain(lookups);
+    let vector =
+        scalar("maniac_vector", "Reads a blob of little-endian 32-bit floats as a `FLOAT[]`.", vec!["blob".into()]);
+    let scalars = [scalar(VERSION.name, VERSION.description, Vec::new()), vector].into_iter().chain(lookups);
     tables.chain(scans).chain(queries).chain(scalars).filter(|function| !function.name.starts_with('_')).collect()
 }
 

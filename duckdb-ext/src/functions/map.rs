@@ -69,6 +69,9 @@ pub fn mapping_request(instance: &Arc<Instance>, args: &Args) -> Result<(Arc<Mir
     let head = mirror.source.head()?;
     let sources = mirror.source.tables(head)?;
     let Some(source) = sources.iter().find(|source| source.name.eq_ignore_ascii_case(&table)) else {
+        if let Some(reason) = mirror.source.refusal(head, &table)? {
+            return Err(Error::input(format!("{}: {reason}", mirror.location)));
+        }
         let known: Vec<&str> = sources.iter().map(|source| source.name.as_str()).collect();
         return Err(Error::with_kind(
             maniac_base::Kind::NotFound,
@@ -87,11 +90,9 @@ pub fn mapping_request(instance: &Arc<Instance>, args: &Args) -> Result<(Arc<Mir
 /// Replaces the whole mapping. A call without options removes it.
 fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (mirror, table, mapping) = mapping_request(instance, args)?;
+    let source = mirror.source.clone();
     let (reloaded, version) = configure(&mirror, move |applier| {
-        if !applier.options().selection.has(&table) {
-            let message = "the mirror does not include it: attach again with other tables or exclude_tables";
-            return Err(Error::input(format!("table {table}: {message}")));
-        }
+        maniac_mirror::check_selected(&*source, &applier.options().selection, &[table.as_str()])?;
         maniac_mirror::Migration::check_not_evolving(applier, &table)?;
         applier.check_alias(&table, &mapping)?;
         let mut config = applier.config().clone();

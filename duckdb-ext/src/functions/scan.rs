@@ -34,8 +34,11 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let version = at.map_or_else(|| source.head(), Ok)?;
     let tables = source.tables(version)?;
     let Some(table) = tables.iter().find(|table| table.name.eq_ignore_ascii_case(&name)).cloned() else {
+        if let Some(reason) = source.refusal(version, &name)? {
+            return Err(Error::input(format!("{location}: {reason}")));
+        }
         let wanted = name.clone();
-        source.check_readable(version, Arc::new(move |table| table.eq_ignore_ascii_case(&wanted)))?;
+        source.check_readable(version, Arc::new(move |table, _| table.eq_ignore_ascii_case(&wanted)))?;
         let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
         let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
         return Err(Error::with_kind(

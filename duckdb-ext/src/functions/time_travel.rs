@@ -57,7 +57,7 @@ fn exact_snapshot(instance: &Arc<Instance>, name: &str, at: &str) -> Result<i64>
         || match mirror.source.pending(applied, 1) {
             Ok((0, _)) => true,
             Ok((_, Some(_))) => {
-                let next = mirror.source.commits(applied, Arc::new(|_| false))?.next(&mut |_, _, _| false)?;
+                let next = mirror.source.commits(applied, Arc::new(|_, _| false))?.next(&mut |_, _, _| false)?;
                 next.is_none_or(|commit| commit.version > version)
             }
             _ => false,

@@ -17,7 +17,7 @@ pub fn relation_of(table: &MirrorTable, definition: &Table) -> Relation {
             (T::Double, Affinity::Real) => Class::Real,
             (T::Double | T::Decimal { .. } | T::HugeInt, _) => Class::Numeric,
             (T::Varchar, Affinity::Text) => Class::Text,
-            (T::Varchar | T::Untyped | T::Json | T::Wkb, _) => Class::Unknown,
+            (T::Varchar | T::Untyped | T::Json | T::Wkb | T::Vector(_), _) => Class::Unknown,
             (other, _) => Class::Ordered(other),
         };
         Value::new(class, ident(&table.columns[index].name))

@@ -18,7 +18,8 @@ fn table() -> (Schema, MirrorTable) {
     let row = SchemaRow { rowid: 1, kind: "table".into(), name: "t".into(), table_name: "t".into(), root: 2, sql };
     let columns =
         COLUMNS.map(|(name, declared)| SourceColumn { name: name.into(), declared: declared.into(), default: None });
-    let source = SourceTable { name: "t".into(), columns: columns.into(), key: vec![0], key_is_rowid: true };
+    let source =
+        SourceTable { name: "t".into(), columns: columns.into(), key: vec![0], key_is_rowid: true, is_virtual: false };
     let table = MirrorTable::of_source(&source, &mut Names::default(), &Names::default());
     (Schema::from_rows(vec![row], Encoding::Utf8).unwrap(), table)
 }

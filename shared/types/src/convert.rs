@@ -22,7 +22,7 @@ pub enum Cell<'a> {
     Wide(i128),
     /// DOUBLE.
     Double(f64),
-    /// VARCHAR and JSON (valid UTF-8), BLOB.
+    /// VARCHAR and JSON (valid UTF-8), BLOB; the little-endian elements of a vector.
     Bytes(&'a [u8]),
 }
 
@@ -116,6 +116,7 @@ fn fit_rare<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> 
         (T::HugeInt, Value::Integer(_) | Value::Real(_)) => Cell::Wide(Decimal::of(value)?.unscaled(MAX_WIDTH, 0)?),
         (T::Blob, Value::Blob(bytes)) => Cell::Bytes(bytes),
         (T::Wkb, Value::Blob(bytes)) => Cell::Bytes(geopackage::wkb(bytes).unwrap_or(bytes)),
+        (T::Vector(element), Value::Blob(bytes)) if bytes.len().is_multiple_of(element.size()) => Cell::Bytes(bytes),
         (T::Uuid, Value::Blob(bytes)) => Cell::Wide(i128::from_be_bytes(bytes.as_ref().try_into().ok()?)),
         (T::Uuid, Value::Text(text)) => Cell::Wide(uuid(text)?),
         (T::Timestamp, Value::Integer(_) | Value::Real(_)) => Cell::Integer(time::timestamp_of_number(number(value)?)?),
@@ -173,6 +174,7 @@ pub fn cast_text(value: &Value<'_>, column: ColumnType) -> Option<String> {
         (Cell::Double(number), _) => format!("{number:?}"),
         (Cell::Bytes(bytes), _) => match column {
             ColumnType::Blob | ColumnType::Wkb => blob_text(bytes),
+            ColumnType::Vector(element) => element.list_text(bytes),
             _ => String::from_utf8_lossy(bytes).into_owned(),
         },
         (Cell::Wide(bits), _) if column == ColumnType::Uuid => format!("{bits:032x}"),

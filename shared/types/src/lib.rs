@@ -8,5 +8,7 @@ mod json;
 mod jsonb;
 pub mod time;
 mod types;
+mod vector;
 
 pub use types::ColumnType;
+pub use vector::Element;

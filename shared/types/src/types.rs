@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::decimal::MAX_WIDTH;
+use super::vector::Element;
 use maniac_sqlite_format::Generated;
 
 /// The geometry types of GeoPackage and SpatiaLite, without the prefix `MULTI`.
@@ -48,6 +49,8 @@ pub enum ColumnType {
     Timestamp,
     Uuid,
     Json,
+    /// A list, because DuckLake and Iceberg have no arrays of a fixed size.
+    Vector(Element),
 }
 
 impl ColumnType {
@@ -57,6 +60,9 @@ impl ColumnType {
     pub fn of_declared(declared: &str) -> ColumnType {
         let declared = declared.strip_suffix(Generated::SUFFIX).unwrap_or(declared);
         let upper = declared.trim().to_ascii_uppercase();
+        if let Some(element) = Element::of_declared(&upper) {
+            return ColumnType::Vector(element);
+        }
         let (name, arguments) = match upper.split_once('(') {
             Some((name, rest)) => (name.trim(), rest.split(')').next().unwrap_or("")),
             None => (upper.as_str(), ""),
@@ -141,6 +147,8 @@ impl fmt::Display for ColumnType {
             ColumnType::Timestamp => f.write_str("TIMESTAMP"),
             ColumnType::Uuid => f.write_str("UUID"),
             ColumnType::Json => f.write_str("JSON"),
+            ColumnType::Vector(Element::Float) => f.write_str("FLOAT[]"),
+            ColumnType::Vector(Element::TinyInt) => f.write_str("TINYINT[]"),
         }
     }
 }
@@ -164,6 +172,8 @@ impl FromStr for ColumnType {
             "TIMESTAMP" => ColumnType::Timestamp,
             "UUID" => ColumnType::Uuid,
             "JSON" => ColumnType::Json,
+            "FLOAT[]" => ColumnType::Vector(Element::Float),
+            "TINYINT[]" => ColumnType::Vector(Element::TinyInt),
             _ => match text.strip_prefix("DECIMAL(").and_then(|rest| rest.strip_suffix(')')).map(Self::decimal) {
                 Some(decimal @ ColumnType::Decimal { .. }) => decimal,
                 _ => return Err(()),

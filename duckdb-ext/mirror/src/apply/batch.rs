@@ -282,7 +282,7 @@ fn reserve_existing_names(connection: &Connection, tables: &mut Tables, changes:
 /// Treats a table whose new name is outside the selection as dropped.
 fn selected_changes(selection: &Selection, changes: &[TableChange]) -> Vec<TableChange> {
     let selected = |change: &TableChange| {
-        let after = change.after.clone().filter(|table| selection.has(&table.name));
+        let after = change.after.clone().filter(|table| selection.has_table(&table.name, table.is_virtual));
         TableChange { before: change.before.clone(), after }
     };
     changes.iter().map(selected).collect()

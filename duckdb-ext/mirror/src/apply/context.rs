@@ -28,7 +28,7 @@ impl Context<'_> {
     /// Returns the source tables at a version that the mirror's selection includes.
     pub fn selected_tables(&self, at: Version) -> Result<Vec<SourceTable>> {
         let mut tables = self.source.tables(at)?;
-        tables.retain(|table| self.options.selection.has(&table.name));
+        tables.retain(|table| self.options.selection.has_table(&table.name, table.is_virtual));
         Ok(tables)
     }
 
@@ -51,5 +51,5 @@ impl Context<'_> {
 
 pub fn table_filter(options: &StoredOptions) -> TableFilter {
     let selection = options.selection.clone();
-    Arc::new(move |table| selection.has(table))
+    Arc::new(move |table, is_virtual| selection.has_table(table, is_virtual))
 }

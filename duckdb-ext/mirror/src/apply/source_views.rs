@@ -160,6 +160,9 @@ impl SourceViews {
             return Err("a mapped table has its name".to_string());
         }
         let catalog = |name: &str| match state.tables.position(name).zip(schema.table(name)) {
+            Some((_, definition)) if definition.columns.is_empty() => {
+                Err(Untranslatable(format!("it reads the virtual table {name}")))
+            }
             Some((index, definition)) if state.tables[index].projection.is_none() => {
                 Ok(relation_of(&state.tables[index], definition))
             }

@@ -121,7 +121,13 @@ mod tests {
 
     #[test]
     fn a_stopped_table_keeps_its_name_and_only_the_draft_changes() {
-        let source = SourceTable { name: "Sales".into(), columns: Vec::new(), key: Vec::new(), key_is_rowid: true };
+        let source = SourceTable {
+            name: "Sales".into(),
+            columns: Vec::new(),
+            key: Vec::new(),
+            key_is_rowid: true,
+            is_virtual: false,
+        };
         let table = MirrorTable::of_source(&source, &mut Names::default(), &Names::default());
         let committed = MirrorState { tables: [table.clone()].into_iter().collect(), ..MirrorState::default() };
         let mut draft = committed.clone();

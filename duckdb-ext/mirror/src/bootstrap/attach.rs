@@ -25,6 +25,7 @@ use crate::apply::remap;
 use crate::apply::source_views::SourceViews;
 use crate::apply::state::MirrorState;
 use crate::audit::Audit;
+use crate::bootstrap::named_tables;
 use crate::bootstrap::overlay::Overlay;
 use crate::bootstrap::predecessor::Predecessor;
 use crate::bootstrap::salvage::Inspection;
@@ -63,6 +64,11 @@ pub fn attach(
     let predecessor = (!found.has_mirror() && options.over.is_none())
         .then(|| Predecessor::find(&session, &target, &source.identity()));
     let predecessor = predecessor.transpose()?.flatten();
+    // A hot tier gets its selection from the lake tier, which has checked it.
+    if options.link.as_ref().is_none_or(|link| link.lake == target) {
+        let former = state.as_ref().or(predecessor.as_ref().map(|predecessor| &predecessor.state));
+        named_tables::check_options(&*source, &options, former.map(|state| &state.selection))?;
+    }
     if let Some(Predecessor { state, .. }) = &predecessor {
         if options.selection.is_all() {
             options.selection = state.selection.clone();

@@ -8,6 +8,7 @@
 
 pub mod attach;
 mod inherit;
+pub mod named_tables;
 pub mod overlay;
 pub mod predecessor;
 pub mod reload;

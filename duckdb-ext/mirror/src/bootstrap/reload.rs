@@ -16,9 +16,11 @@ use crate::bootstrap::overlay::Overlay;
 use crate::load::expressions::name_taken;
 use crate::load::stats::{LoadedTable, WriteStats};
 
-/// Fails with the error for a selection that matches nothing, unless the source has no tables.
+/// Fails with the error for a selection that matches nothing, unless the source has no ordinary
+/// tables.
 pub fn reject_empty_selection(source: &dyn Source, at: Version) -> Result<()> {
-    let names: Vec<String> = source.tables(at)?.into_iter().map(|table| table.name).collect();
+    let names: Vec<String> =
+        source.tables(at)?.into_iter().filter(|table| !table.is_virtual).map(|table| table.name).collect();
     match names.is_empty() {
         true => Ok(()),
         false => Err(Error::input(format!(

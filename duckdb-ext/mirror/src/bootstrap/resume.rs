@@ -92,7 +92,11 @@ pub fn resume(
     if has_new_selection {
         applier.source().check_readable(version, table_filter(applier.options()))?;
     }
-    if has_new_selection || !applier.state().mapper.stopped().is_empty() {
+    // An older release has ignored the virtual tables that its selection names.
+    let selected = applier.context().selected_tables(version)?;
+    let lacks_table =
+        selected.iter().any(|table| table.is_virtual && applier.state().tables.position(&table.name).is_none());
+    if has_new_selection || lacks_table || !applier.state().mapper.stopped().is_empty() {
         applier.configure(applier.config().clone(), progress)?;
     }
     row_counts(applier)

@@ -222,11 +222,11 @@ impl Shadow {
     /// Returns the commits for one step, and whether they reach the mirror's version.
     fn commits(&self, applied: Version) -> Result<(Vec<Commit>, bool)> {
         let name = self.table.source.clone();
-        let wanted = Arc::new(move |table: &str| table.eq_ignore_ascii_case(&name));
+        let wanted = Arc::new(move |table: &str, _: bool| table.eq_ignore_ascii_case(&name));
         let (began, mut commits) = (Instant::now(), Vec::new());
         let mut stream = self.source.commits(self.version, wanted.clone())?;
         while let Some(commit) =
-            stream.next(&mut |_, table, extent| wanted(table) && extent.bytes <= MAX_FOLLOWED_BYTES)?
+            stream.next(&mut |_, table, extent| wanted(table, false) && extent.bytes <= MAX_FOLLOWED_BYTES)?
             && commit.first <= applied
         {
             let is_last = commit.version >= applied;

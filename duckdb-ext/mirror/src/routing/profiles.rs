@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use maniac_base::Version;
 use maniac_model::error::Result;
-use maniac_model::schema::{ColumnProfile, MirrorTable};
+use maniac_model::schema::{ColumnProfile, ColumnType, MirrorTable};
 use maniac_model::source::{RowChange, Source};
 use maniac_sqlite_format::Table;
 
@@ -48,7 +48,8 @@ impl TableProfile {
                 RowChange::Delete(_) => (None, true),
                 RowChange::Update { new, .. } => (new[index].as_ref(), new[index].is_some()),
             };
-            self.may_be_repaired |= removes && !column.is_lossless();
+            self.may_be_repaired |=
+                removes && !column.is_lossless() && !matches!(column.column_type(), ColumnType::Vector(_));
             added.into_iter().for_each(|value| column.add(value));
         }
     }

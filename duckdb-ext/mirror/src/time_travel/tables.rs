@@ -62,8 +62,11 @@ impl PastTables {
         let (state, now) = (state::read(session, target)?, state::read_tables(session, target)?);
         let reserved = target.reserved_names();
         let mut tables = Tables::default();
-        let mut chosen: Vec<_> =
-            source.tables(at)?.into_iter().filter(|table| state.selection.has(&table.name)).collect();
+        let mut chosen: Vec<_> = source
+            .tables(at)?
+            .into_iter()
+            .filter(|table| state.selection.has_table(&table.name, table.is_virtual))
+            .collect();
         // Assign names as the mirror does: existing tables first, then mapped tables.
         chosen.sort_by_key(|table| (now.position(&table.name).is_none(), report.mappings.get(&table.name).is_none()));
         // A table that was renamed since has the mapping, and the name, that it has now.

@@ -117,7 +117,7 @@ impl BatchReader {
     }
 
     fn try_squash(&mut self, applier: &Applier) -> Result<Option<Commit>> {
-        match applier.source().backlog(applier.version())? {
+        match applier.source().backlog(applier.version(), table_filter(applier.options()))? {
             Some(backlog) if is_worth_joining(backlog.bytes(), backlog.page_bytes()) => {
                 backlog.squash(&mut |at, table, extent| match self.strategy(applier, at, table, extent) {
                     Strategy::Follow if !is_large(extent) => ControlFlow::Continue(true),

@@ -9,7 +9,8 @@
 //! Any other expression may be a hash or a mask, so the grammar errs towards rejecting.
 
 /// Functions whose result is their first argument in another format.
-const FUNCTIONS: [&str; 11] = [
+const FUNCTIONS: [&str; 12] = [
+    "maniac_vector",
     "st_geomfromwkb",
     "st_geomfromtext",
     "st_geomfromgeojson",

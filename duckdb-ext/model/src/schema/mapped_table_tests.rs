@@ -9,7 +9,13 @@ fn orders() -> MirrorTable {
         default: None,
     };
     let columns = [("id", "INTEGER"), ("status", "TEXT"), ("note", "BLOB"), ("created", "DATETIME")].map(column);
-    let table = SourceTable { name: "orders".into(), columns: columns.into(), key: vec![0], key_is_rowid: true };
+    let table = SourceTable {
+        name: "orders".into(),
+        columns: columns.into(),
+        key: vec![0],
+        key_is_rowid: true,
+        is_virtual: false,
+    };
     MirrorTable::of_source(&table, &mut Names::default(), &Names::default())
 }
 

@@ -247,6 +247,7 @@ mod tests {
             columns: Vec::new(),
             key: Vec::new(),
             key_is_rowid: true,
+            is_virtual: false,
         };
         let change = |before: &str, after: &str| TableChange { before: Some(before.into()), after: Some(table(after)) };
         let swapped = mappings.renamed(&[change("a", "b"), change("b", "a")]).unwrap();

@@ -21,7 +21,7 @@ pub use convert::{Cell, Fitted, Store, cast_text, fit, fit_into, is_exact, is_pl
 pub use decimal::{DISPLAYED_DIGITS, has_short_text};
 pub use lineage::Lineage;
 pub use literal::typed_literal;
-pub use maniac_types::{ColumnType, time};
+pub use maniac_types::{ColumnType, Element, time};
 use maniac_types::{convert, decimal};
 pub use mapped_table::map_table;
 pub use mapping::{History, Mapping, MappingError, Mappings, Pairs};

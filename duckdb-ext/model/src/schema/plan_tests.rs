@@ -13,7 +13,7 @@ fn table(name: &str, columns: &[(&str, &str)]) -> SourceTable {
             default: Some(Value::Null),
         })
         .collect();
-    SourceTable { name: name.to_string(), columns, key: vec![0], key_is_rowid: true }
+    SourceTable { name: name.to_string(), columns, key: vec![0], key_is_rowid: true, is_virtual: false }
 }
 
 fn mirrors(tables: &[SourceTable]) -> Tables {

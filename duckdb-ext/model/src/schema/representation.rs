@@ -85,6 +85,7 @@ impl ColumnProfile {
             T::Varchar => vec![R::Text, R::Integer, R::Real, R::Numeric],
             T::Untyped | T::Json | T::Uuid | T::Time => vec![R::Text],
             T::Blob | T::Wkb => vec![R::Blob],
+            T::Vector(_) => Vec::new(),
             T::Date => vec![R::Time(TimeFormat::DATE)],
             T::Timestamp => TimeFormat::all().map(R::Time).chain([R::Instant, R::UnixSeconds]).collect(),
         };

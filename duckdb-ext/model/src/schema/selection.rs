@@ -17,6 +17,12 @@ impl Selection {
         (self.tables.is_empty() || any(&self.tables)) && !any(&self.exclude)
     }
 
+    /// Returns true if a table is selected. No pattern selects a virtual table, because a search
+    /// table often copies text that the mirror conceals elsewhere.
+    pub fn has_table(&self, table: &str, is_virtual: bool) -> bool {
+        self.has(table) && (!is_virtual || self.tables.iter().any(|name| name.eq_ignore_ascii_case(table)))
+    }
+
     /// Returns true if there are no patterns.
     pub fn is_all(&self) -> bool {
         self.tables.is_empty() && self.exclude.is_empty()

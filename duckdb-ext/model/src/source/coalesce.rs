@@ -84,6 +84,7 @@ mod tests {
             columns: Vec::new(),
             key: Vec::new(),
             key_is_rowid: true,
+            is_virtual: false,
         };
         let some = |name: &str| (!name.is_empty()).then(|| name.to_string());
         let change = |(before, after): (&str, &str)| TableChange {

@@ -52,6 +52,8 @@ pub struct SourceTable {
     pub key: Vec<usize>,
     /// Whether the key is the rowid (`_rowid_` or an INTEGER PRIMARY KEY): one integer, never NULL.
     pub key_is_rowid: bool,
+    /// Whether this is a virtual table, whose rows are read from its shadow tables.
+    pub is_virtual: bool,
 }
 
 /// A change of one row.
@@ -230,8 +232,8 @@ pub trait Backlog {
     fn squash(self: Box<Self>, filter: SquashFilter<'_>) -> Result<Option<Commit>>;
 }
 
-/// Selects tables by name.
-pub type TableFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+/// Selects tables by their name, and by whether they are virtual.
+pub type TableFilter = Arc<dyn Fn(&str, bool) -> bool + Send + Sync>;
 
 /// Commits in version order.
 pub trait Commits: Send {
@@ -296,8 +298,9 @@ pub trait Source: std::any::Any + Send + Sync {
     /// Makes the callers of `wait` evaluate `done` again.
     fn interrupt(&self);
 
-    /// Returns the commits after `after`. They include all tables, but count as unreadable only if
-    /// a `wanted` table is. Those tables must be readable at `after`.
+    /// Returns the commits after `after`. They include all ordinary tables and the `wanted` virtual
+    /// ones, but count as unreadable only if a `wanted` table is. Those tables must be readable at
+    /// `after`.
     fn commits(&self, after: Version, wanted: TableFilter) -> Result<Box<dyn Commits>>;
 
     /// Returns the changes from a version of another branch to `to` as one commit. Returns `None`
@@ -307,11 +310,14 @@ pub trait Source: std::any::Any + Send + Sync {
     /// Returns the tables renamed between `from` and `to`, or none if `from` has been pruned.
     fn renamed(&self, from: (&Identity, Version), to: Version) -> Result<Vec<TableChange>>;
 
-    /// Returns the commits after `after`, if there are several.
-    fn backlog(&self, after: Version) -> Result<Option<Box<dyn Backlog>>>;
+    /// Returns the commits after `after`, if there are several. `wanted` selects virtual tables.
+    fn backlog(&self, after: Version, wanted: TableFilter) -> Result<Option<Box<dyn Backlog>>>;
 
-    /// Returns the tables at a version, except virtual tables and SQLite's internal ones.
+    /// Returns the tables at a version, including the virtual tables whose rows can be read.
     fn tables(&self, at: Version) -> Result<Vec<SourceTable>>;
+
+    /// Returns the reason and the way out, if the schema has a table or view that `tables` omits.
+    fn refusal(&self, at: Version, name: &str) -> Result<Option<String>>;
 
     /// Returns the definitions of all tables and views at a version.
     fn schema(&self, at: Version) -> Result<Arc<Schema>>;

@@ -121,7 +121,7 @@ fn is_text(column: ColumnType) -> bool {
 /// DuckDB might parse differently than the extension does.
 fn weight(column: ColumnType) -> Option<u64> {
     match column {
-        ColumnType::Json | ColumnType::Time => None,
+        ColumnType::Json | ColumnType::Time | ColumnType::Vector(_) => None,
         _ => Some(if is_text(column) { VALUES_PER_TEXT } else { 1 }),
     }
 }

@@ -261,12 +261,16 @@ impl Source for ClosableSource {
         self.source()?.renamed(from, to)
     }
 
-    fn backlog(&self, after: Version) -> Result<Option<Box<dyn Backlog>>> {
-        self.source()?.backlog(after)
+    fn backlog(&self, after: Version, wanted: TableFilter) -> Result<Option<Box<dyn Backlog>>> {
+        self.source()?.backlog(after, wanted)
     }
 
     fn tables(&self, at: Version) -> Result<Vec<SourceTable>> {
         self.source()?.tables(at)
+    }
+
+    fn refusal(&self, at: Version, name: &str) -> Result<Option<String>> {
+        self.source()?.refusal(at, name)
     }
 
     fn schema(&self, at: Version) -> Result<Arc<Schema>> {

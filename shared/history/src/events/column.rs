@@ -33,10 +33,11 @@ impl Form {
     pub fn of(column: &Column, encoding: Encoding) -> Form {
         let (declared, holds_numbers) = (&column.declared_type, column.affinity != Affinity::Text);
         match encoding.is_typed() {
-            true => Form::Declared {
-                kind: ColumnType::of_declared(declared).physical(),
-                holds_numbers,
-                unit: encoding.time_unit,
+            true => match ColumnType::of_declared(declared).physical() {
+                ColumnType::Vector(_) => {
+                    Form::Declared { kind: ColumnType::Blob, holds_numbers, unit: encoding.time_unit }
+                }
+                kind => Form::Declared { kind, holds_numbers, unit: encoding.time_unit },
             },
             false => Form::Stored { is_blob: declared.to_ascii_uppercase().contains("BLOB") },
         }

@@ -116,7 +116,13 @@ impl Publication {
         let Some(name) = self.requested.iter().find(|name| !known.names(name) && !is_ordinary(name)) else {
             return Ok(());
         };
-        let message = format!("version {version} has no ordinary table \"{name}\"; maniac_tables lists the tables");
+        let advice = match schema.table(name).map(|table| &table.kind) {
+            Some(TableKind::Virtual { .. } | TableKind::Shadow { .. }) => {
+                "virtual tables have no events, so leave it out, or read it from a mirror"
+            }
+            _ => "maniac_tables lists the tables",
+        };
+        let message = format!("version {version} has no ordinary table \"{name}\"; {advice}");
         Err(HistoryError::BadEventOption(message))
     }
 

@@ -4,7 +4,7 @@
 //! DECIMAL, and rounds it twice when converting it to a DOUBLE.
 
 use super::Faults;
-use maniac_model::schema::{ColumnType, DISPLAYED_DIGITS, MirrorTable, has_short_text};
+use maniac_model::schema::{ColumnType, DISPLAYED_DIGITS, Element, MirrorTable, has_short_text};
 use maniac_model::source::BorrowedValue;
 use maniac_model::sql::{Sql, sql};
 
@@ -15,7 +15,10 @@ const MIN_EXACT: f64 = 2.0;
 /// Returns the indexes of the columns whose values may be rounded.
 pub fn rounded_columns(faults: Faults, table: &MirrorTable) -> Vec<usize> {
     let columns = table.columns.iter().enumerate().filter(|_| faults.rounds_fractions);
-    columns.filter(|(_, column)| column.column_type == ColumnType::Double).map(|(index, _)| index).collect()
+    columns
+        .filter(|(_, column)| matches!(column.column_type, ColumnType::Double | ColumnType::Vector(Element::Float)))
+        .map(|(index, _)| index)
+        .collect()
 }
 
 /// Returns true if inlining may round rows whose values have not been inspected.
@@ -23,9 +26,10 @@ pub fn may_round(faults: Faults, has_floats: bool) -> bool {
     has_floats && faults.rounds_fractions
 }
 
-/// Returns true if inlining may change the value.
+/// Returns true if inlining may change the value. A blob is a vector, whose floats are all at risk.
 pub fn is_rounded(value: &BorrowedValue<'_>) -> bool {
-    matches!(value, BorrowedValue::Real(number) if number.abs() < MIN_EXACT && !has_short_text(*number))
+    matches!(value, BorrowedValue::Blob(_))
+        || matches!(value, BorrowedValue::Real(number) if number.abs() < MIN_EXACT && !has_short_text(*number))
 }
 
 /// Returns predicates on the columns `c0`, `c1`, ... that match rows with values that inlining

@@ -1,0 +1,120 @@
+//! Refuses the tables that a user has named and that a mirror would not have.
+
+use std::sync::Arc;
+
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Mappings, MirrorTable, Names, Selection};
+use maniac_model::source::{Source, SourceTable};
+use maniac_sqlite_format::Schema;
+use maniac_translate::{Outcome, Relation, Untranslatable, relation_of, translate};
+
+use super::reload::reject_empty_selection;
+use crate::options::MirrorOptions;
+
+/// Checks the selection and the mappings of an attach. `stored` is an existing mirror's selection.
+pub fn check_options(source: &dyn Source, options: &MirrorOptions, stored: Option<&Selection>) -> Result<()> {
+    let mappings = options.config.as_ref().map(|config| config.tables.clone()).unwrap_or_default();
+    check_names(source, &options.selection, stored.unwrap_or(&Selection::default()), &mappings)?;
+    let inherits = options.selection.is_all();
+    if mappings.is_empty() || inherits && stored.is_none() && options.over.is_some() {
+        return Ok(());
+    }
+    let selection = stored.filter(|_| inherits).unwrap_or(&options.selection);
+    // A mirror keeps the mapping of a table that it no longer selects, for the table's return.
+    let mapped = mappings.iter().map(|(name, _)| name).filter(|name| stored.is_none() || selection.has(name));
+    check_selected(source, selection, &Vec::from_iter(mapped))
+}
+
+/// Checks the names in a selection that are not patterns. A name may be missing if the source is
+/// still empty, or if the `stored` selection has it, so that a dropped table prevents no restart.
+fn check_names(source: &dyn Source, selection: &Selection, stored: &Selection, mappings: &Mappings) -> Result<()> {
+    if selection.is_all() {
+        return Ok(());
+    }
+    let head = source.head()?;
+    let (schema, tables) = (source.schema(head)?, source.tables(head)?);
+    let selected: Vec<_> = tables.iter().filter(|table| selection.has_table(&table.name, table.is_virtual)).collect();
+    let views = Views { schema: &schema, selection, tables: &selected, mappings };
+    let is_new = |name: &String| !stored.tables.contains(name) && !stored.exclude.contains(name);
+    let is_name = |name: &&String| !name.is_empty() && !name.contains(['*', '?']);
+    let location = source.identity().location;
+    for name in selection.tables.iter().filter(is_name) {
+        let refusal = match views.statement(name) {
+            _ if !selection.has(name) => {
+                Some(format!("exclude_tables leaves {name} out: remove it from one of the two"))
+            }
+            Some(_) => views.relation(name, &[]).err().filter(|_| is_new(name)).map(|Untranslatable(why)| {
+                format!(
+                    "the view {name} cannot be mirrored, because {why}: name the tables that it reads, or leave it out"
+                )
+            }),
+            None => source.refusal(head, name)?,
+        };
+        refusal.map_or(Ok(()), |reason| Err(Error::input(format!("tables of {location}: {reason}"))))?;
+    }
+    let mut names = selection.tables.iter().chain(&selection.exclude).filter(is_name).filter(|name| is_new(name));
+    let missing = names.find(|name| schema.table(name).is_none() && views.statement(name).is_none());
+    let Some(name) = missing.filter(|_| !schema.tables.is_empty()) else { return Ok(()) };
+    // The schema omits a table whose definition is damaged. It can still be excluded.
+    let wanted = name.clone();
+    if let Err(error) = source.check_readable(head, Arc::new(move |table, _| table.eq_ignore_ascii_case(&wanted))) {
+        return if selection.has(name) { Err(error) } else { Ok(()) };
+    }
+    if selected.is_empty() {
+        reject_empty_selection(source, head)?;
+    }
+    let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
+    Err(Error::not_found(format!(
+        "{location} has no table {name} (tables: {}): correct the name in tables or exclude_tables, or write the \
+         pattern '{name}*' for an ordinary table that will be created later",
+        known.join(", ")
+    )))
+}
+
+/// Checks that a selection includes the tables that are being mapped.
+///
+/// # Errors
+/// Fails if it leaves one of them out, or if the source cannot be read.
+pub fn check_selected(source: &dyn Source, selection: &Selection, mapped: &[&str]) -> Result<()> {
+    let is_mapped = |table: &SourceTable| mapped.iter().any(|name| name.eq_ignore_ascii_case(&table.name));
+    let mut tables = source.tables(source.head()?)?.into_iter().filter(is_mapped);
+    let Some(SourceTable { name, .. }) = tables.find(|table| !selection.has_table(&table.name, table.is_virtual))
+    else {
+        return Ok(());
+    };
+    let advice = match selection.has(&name) {
+        true => format!("a virtual table must be named, so attach again with tables := ['*', '{name}']"),
+        false => "attach again with other tables or exclude_tables".to_string(),
+    };
+    Err(Error::input(format!("table {name}: the mirror does not include it: {advice}, or do not map it")))
+}
+
+/// Translates views before the mirror has any table.
+struct Views<'a> {
+    schema: &'a Schema,
+    selection: &'a Selection,
+    tables: &'a [&'a SourceTable],
+    mappings: &'a Mappings,
+}
+
+impl Views<'_> {
+    fn statement(&self, name: &str) -> Option<&str> {
+        self.schema.rows.iter().find(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name))?.sql.as_deref()
+    }
+
+    /// `readers` are the views that lead to this name. SQLite lets them form a cycle.
+    fn relation(&self, name: &str, readers: &[&str]) -> Outcome<Relation> {
+        if let Some(sql) = self.statement(name).filter(|_| self.selection.has(name) && !readers.contains(&name)) {
+            let readers = [readers, &[name]].concat();
+            return Ok(translate(name, sql, &|input: &str| self.relation(input, &readers))?.relation);
+        }
+        let table = self.tables.iter().find(|table| table.name.eq_ignore_ascii_case(name));
+        match table.zip(self.schema.table(name)) {
+            Some((table, definition)) if !table.is_virtual && self.mappings.get(name).is_none() => {
+                Ok(relation_of(&MirrorTable::of_source(table, &mut Names::default(), &Names::default()), definition))
+            }
+            Some(_) => Err(Untranslatable(format!("it reads {name}, which is virtual or mapped"))),
+            None => Err(Untranslatable(format!("it reads {name}, which the mirror does not have"))),
+        }
+    }
+}

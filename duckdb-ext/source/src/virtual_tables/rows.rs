@@ -1,0 +1,155 @@
+//! Assembles the rows of a virtual table from its shadow tables.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::ops::Range;
+use std::sync::Arc;
+
+use maniac_base::PageNo;
+use maniac_model::source::{Row, Value};
+use maniac_sqlite_format::{
+    Cell, Database, FormatError, RecordFields, RowLayout, Schema, Selection, Table, TreePage, chain, full_payload,
+};
+
+use super::definition::{Location, Slot, VirtualTable, node_entries};
+
+type Result<T> = std::result::Result<T, FormatError>;
+
+/// The most overflow chains that a reader remembers. A chunk of 6 MB has a chain of 6 KB.
+const MAX_CHAINS: usize = 8192;
+
+/// The directory's columns that locate a row in an R*Tree, and in sqlite-vec.
+const NODE: usize = 1;
+const CHUNK: usize = 2;
+const OFFSET: usize = 3;
+
+/// Reads rows by rowid. All calls must pass the same version of the database.
+pub struct RowReader {
+    schema: Arc<Schema>,
+    table: Arc<VirtualTable>,
+    /// Overflow chains by their first page, so that a slot is read without the rest of its chunk.
+    chains: HashMap<PageNo, Vec<PageNo>>,
+}
+
+impl RowReader {
+    pub fn new(schema: &Arc<Schema>, table: &Arc<VirtualTable>) -> RowReader {
+        RowReader { schema: schema.clone(), table: table.clone(), chains: HashMap::new() }
+    }
+
+    /// Returns a whole row, if it exists.
+    pub fn row(&mut self, db: &Database<'_>, rowid: i64) -> Result<Option<Row>> {
+        let entry = stored_row(db, &self.table.directory, rowid)?;
+        entry
+            .map(|entry| (0..self.table.locations.len()).map(|column| self.value(db, &entry, column)).collect())
+            .transpose()
+    }
+
+    /// Returns a column of the row that has this `entry` in the directory.
+    pub fn value(&mut self, db: &Database<'_>, entry: &[Value], column: usize) -> Result<Value> {
+        let definition = self.table.clone();
+        let damaged = || FormatError::Schema {
+            table: definition.source.name.clone(),
+            reason: format!("its shadow tables lack a value of column {}", definition.source.columns[column].name),
+        };
+        let integer = |index: usize| entry[index].as_integer().ok_or_else(damaged);
+        let value = match &definition.locations[column] {
+            Location::Directory(column) => Some(entry[*column].clone()),
+            Location::Auxiliary { table, column } => {
+                Some(stored_row(db, table, integer(0)?)?.map_or(Value::Null, |mut row| row.swap_remove(*column)))
+            }
+            Location::Partition { chunks, column } => {
+                stored_row(db, chunks, integer(CHUNK)?)?.map(|mut row| row.swap_remove(*column))
+            }
+            Location::Coordinate { nodes, index, count, is_integer } => {
+                let (rowid, node) = (integer(0)?, last_blob(db, nodes, integer(NODE)?)?);
+                let bytes = node_entries(&node, *count).find(|it| it.0 == rowid).map(|it| it.1[*index]);
+                bytes.map(|bytes| match is_integer {
+                    true => Value::Integer(i32::from_be_bytes(bytes).into()),
+                    false => real(f32::from_be_bytes(bytes).into()),
+                })
+            }
+            Location::Slot { table, slot, .. } => {
+                let index = usize::try_from(integer(OFFSET)?).map_err(|_| damaged())?;
+                let (page, at) = db.seek(table.root, integer(CHUNK)?)?.ok_or_else(damaged)?;
+                let cell = page.cell(at)?;
+                let range = within_last_field(&cell, slot.range(index)).ok_or_else(damaged)?;
+                let bytes = self.payload_part(db, &cell, range)?;
+                match slot {
+                    Slot::Vector(_) => Some(Value::Blob(bytes.into())),
+                    Slot::Boolean => bytes.first().map(|byte| Value::Integer(((byte >> (index % 8)) & 1).into())),
+                    Slot::Integer => bytes.first_chunk().map(|bytes| Value::Integer(i64::from_le_bytes(*bytes))),
+                    Slot::Real => bytes.first_chunk().map(|bytes| real(f64::from_le_bytes(*bytes))),
+                    Slot::Text(texts) => {
+                        let (length, prefix) = bytes.split_first_chunk().ok_or_else(damaged)?;
+                        match prefix.get(..u32::from_le_bytes(*length) as usize) {
+                            Some(text) => Some(Value::Text(text.to_vec().into())),
+                            None => decode(db, texts, db.seek_row(&self.schema, texts, &entry[..1])?)?
+                                .and_then(|mut row| row.pop()),
+                        }
+                    }
+                }
+            }
+        };
+        value.ok_or_else(damaged)
+    }
+
+    /// Reads a range that lies within the cell's payload.
+    fn payload_part(&mut self, db: &Database<'_>, cell: &Cell<'_>, range: Range<usize>) -> Result<Vec<u8>> {
+        let local = cell.local.len();
+        let mut bytes = cell.local[range.start.min(local)..range.end.min(local)].to_vec();
+        let Some(first) = cell.overflow.filter(|_| range.end > local) else { return Ok(bytes) };
+        if self.chains.len() >= MAX_CHAINS {
+            self.chains.clear();
+        }
+        let pages = match self.chains.entry(first) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(chain(db, cell)?),
+        };
+        // An overflow page starts with the number of the next one.
+        let capacity = db.header().usable - 4;
+        while bytes.len() < range.len() {
+            let at = range.start + bytes.len() - local;
+            let shared = || FormatError::malformed(first, 0, "two rows share an overflow page");
+            let page = db.page(*pages.get(at / capacity).ok_or_else(shared)?, cell.page, cell.offset)?;
+            let rest = &page[4 + at % capacity..4 + capacity];
+            bytes.extend_from_slice(&rest[..rest.len().min(range.len() - bytes.len())]);
+        }
+        Ok(bytes)
+    }
+}
+
+/// SQLite reads a NaN as NULL.
+fn real(number: f64) -> Value {
+    if number.is_nan() { Value::Null } else { Value::Real(number) }
+}
+
+/// Converts a range of the blob in a record `(integer, blob)` to a range of the payload.
+fn within_last_field(cell: &Cell<'_>, range: Range<usize>) -> Option<Range<usize>> {
+    // The header has its own size, the integer's serial type, and then the blob's as a varint.
+    let varint = cell.local.get(2..usize::from(*cell.local.first()?))?;
+    let serial = varint.iter().fold(0, |serial, byte| (serial << 7) | usize::from(byte & 0x7f));
+    let length = serial.checked_sub(12)? / 2;
+    let start = cell.len.checked_sub(length)?;
+    (!range.is_empty() && range.end <= length).then(|| start + range.start..start + range.end)
+}
+
+/// Returns the blob in a row's last column. It is empty if the row is missing.
+pub fn last_blob(db: &Database<'_>, table: &Table, rowid: i64) -> Result<Vec<u8>> {
+    match stored_row(db, table, rowid)?.and_then(|mut row| row.pop()) {
+        Some(Value::Blob(bytes)) => Ok(bytes.into_owned()),
+        _ => Ok(Vec::new()),
+    }
+}
+
+fn stored_row(db: &Database<'_>, table: &Table, rowid: i64) -> Result<Option<Row>> {
+    decode(db, table, db.seek(table.root, rowid)?)
+}
+
+fn decode(db: &Database<'_>, table: &Table, found: Option<(TreePage<'_>, usize)>) -> Result<Option<Row>> {
+    let Some((page, index)) = found else { return Ok(None) };
+    let cell = page.cell(index)?;
+    let (payload, mut fields) = (full_payload(db, &cell)?, RecordFields::default());
+    fields.parse(&payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
+    let layout = RowLayout::new(table, db.header().encoding, Selection::Stored);
+    Ok(Some(layout.row(cell.rowid, &payload, &fields).values().map(maniac_base::Value::into_owned).collect()))
+}

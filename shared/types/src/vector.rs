@@ -1,0 +1,41 @@
+//! Vectors as sqlite-vec and libSQL store them: blobs of little-endian numbers, without a header.
+
+/// The type of a vector's elements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Element {
+    /// An IEEE 754 number of 32 bits.
+    Float,
+    /// A signed integer of 8 bits.
+    TinyInt,
+}
+
+impl Element {
+    /// Recognizes an upper-case declaration with a dimension: `FLOAT[3]` or `F32_BLOB(3)`.
+    pub(crate) fn of_declared(declared: &str) -> Option<Element> {
+        let (name, rest) = declared.split_once(['[', '('])?;
+        rest.strip_suffix([']', ')'])?.trim().parse::<u32>().ok()?;
+        match (name.trim(), rest.ends_with(']')) {
+            ("F32_BLOB" | "FLOAT32", _) | ("FLOAT", true) => Some(Element::Float),
+            ("INT8", true) => Some(Element::TinyInt),
+            _ => None,
+        }
+    }
+
+    /// Returns the size of one element in bytes.
+    pub fn size(self) -> usize {
+        match self {
+            Element::Float => 4,
+            Element::TinyInt => 1,
+        }
+    }
+
+    /// Formats a vector as DuckDB's text of a list.
+    pub(crate) fn list_text(self, bytes: &[u8]) -> String {
+        match self {
+            Element::Float => {
+                format!("{:?}", Vec::from_iter(bytes.as_chunks().0.iter().map(|it| f32::from_le_bytes(*it))))
+            }
+            Element::TinyInt => format!("{:?}", Vec::from_iter(bytes.iter().map(|byte| byte.cast_signed()))),
+        }
+    }
+}
