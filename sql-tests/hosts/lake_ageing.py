@@ -3,12 +3,15 @@
 MANIAC_SEED selects the changes and their times, and MANIAC_SCALE multiplies the age of the lake.
 """
 
+import datetime
 import os
 import pathlib
 import random
 import sys
+import time
 
 from lake_catalog import DuckDB, open_store
+from polling import eventually
 
 SEED, SCALE = (int(os.environ.get(name, 1)) for name in ("MANIAC_SEED", "MANIAC_SCALE"))
 MINUTE, HOUR, DAY, WEEK = 60, 3600, 86400, 604800
@@ -155,6 +158,30 @@ def small_files_that_are_cleaner_than_the_large_one():
 
 def appended_rows():
     check_large_file_stays("INSERT INTO t(n, note) VALUES ({}, 'new')")
+
+
+def seasons():
+    """Only the clock moves: scheduled maintenance promotes and demotes the rows of an idle mirror."""
+    lake, year = Lake(early=3000, dated=3000, punctual=3000), time.gmtime().tm_year + 2
+
+    def go_to(*date):
+        lake.wait(datetime.datetime(*date, tzinfo=datetime.UTC).timestamp() - time.time() - lake.age)
+
+    def hot():
+        return lake.duck("SELECT table_name, min_key, max_key FROM maniac_tiers('tiered') WHERE tier = 'hot' AND rows > 0 ORDER BY 1")
+
+    lake.change(";".join(f"UPDATE {table} SET n = {year - 2} + id / 1000" for table in lake.tables))
+    go_to(year - 1, 12, 28, 23)
+    lake.duck("""CALL maniac_attach('shop.maniac', schema := 'tiered', lake := 'lake', hot_for := '1 day',
+        maintenance_interval := '1 second', keep_hot := {
+            early: 'every January, 3 days ahead: n = year(now()) - 1',
+            dated: 'every January, 3 days ahead: n = year(CURRENT_DATE) - 1 AND length(''now()'') = 5',
+            punctual: 'every January: n = year(now()) - 1'}); CALL maniac_flush('tiered')""")
+    assert hot() == []
+    for date, tables in ((year - 1, 12, 29, 1), ["dated", "early"]), ((year, 1, 1, 1), sorted(lake.tables)), ((year, 2, 1, 1), []):
+        go_to(*date)
+        eventually(lambda tables=tables: hot() == [(table, 1000, 1999) for table in tables], interval=0.2)
+        assert lake.duck(lake.digest("memory.tiered.{}")) == lake.app.execute(lake.digest("{}")).fetchall()
 
 
 print(f"MANIAC_SEED={SEED}", file=sys.stderr)

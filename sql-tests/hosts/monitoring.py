@@ -74,6 +74,13 @@ def mirror_metrics():
     assert in_duckdb == dict(db.execute(of_store))
     assert in_duckdb["maniac_history_bytes"] == value(db, "SELECT history_bytes FROM maniac_store")
 
+    run("CALL maniac_resume('cold'); CALL maniac_wait('cold'); CALL maniac_pause('cold')")
+    snapshots = lambda: run("SELECT value::BIGINT FROM maniac_metrics() WHERE name = 'maniac_lake_snapshots'")
+    [count] = run("SELECT count(*) FROM lake.snapshots()")
+    assert snapshots() == [count] and int(count) > before["lake_snapshots"][0] > 1
+    run("CALL ducklake_expire_snapshots('lake', versions => [0])")
+    assert snapshots() == [str(int(count) - 1)]
+
 
 def mirror_health():
     db = shop()

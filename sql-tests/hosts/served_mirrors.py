@@ -190,6 +190,7 @@ def the_manuals_lake():
         metrics = scrape(URL)
         assert (metrics["mirror_up"], metrics["iceberg_lag_versions"]) == ([1, 1], [0])
         eventually(lambda: len(scrape(URL)["storage_bytes"]) == 3)
+        eventually(lambda: len(scrape(URL).get("lake_snapshots", [])) == 1)
         attach = f"ATTACH 'ducklake:sqlite:{os.getcwd()}/lake.sqlite' AS lake (READ_ONLY)"
         assert duckdb(load("sqlite_scanner", "ducklake") + attach, "-cmd", ".cd /")("SELECT max(v) FROM lake.archive.t") == ["one"]
 

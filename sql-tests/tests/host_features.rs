@@ -1,6 +1,7 @@
 //! Mirrors beside the transactions and triggers of their host.
 
-use maniac_sql_tests::python::{Host, VERSIONS, prints};
+use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases_with};
+use maniac_sql_tests::tools::workspace_root;
 
 #[test]
 fn a_wait_fails_inside_a_transaction() {
@@ -36,4 +37,16 @@ for change in ["INSERT INTO t SELECT value, 'x' FROM generate_series(1001, 30000
 print(con.execute("FROM totals").fetchall())
 "#;
     prints(&Host::new().python(VERSIONS[2], script), "[(300000,), (300000,)]");
+}
+
+#[test]
+fn secondary_indexes_serve_lookups_beside_old_readers_and_after_crashes() {
+    for version in VERSIONS {
+        let host = workspace_root().join(".venv/hosts").join(version);
+        run_cases_with(
+            "indexes.py",
+            &["schema_changes", "evolutions", "readers_without_a_mirror"],
+            &[("PYTHONPATH", host.as_os_str())],
+        );
+    }
 }

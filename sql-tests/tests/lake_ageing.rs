@@ -17,3 +17,8 @@ fn random_lakes_level_off() {
 fn compaction_leaves_a_large_file_alone() {
     run_cases("lake_ageing.py", &["a_hot_row", "small_files_that_are_cleaner_than_the_large_one", "appended_rows"]);
 }
+
+#[test]
+fn rows_become_hot_for_their_season() {
+    run_cases("lake_ageing.py", &["seasons"]);
+}

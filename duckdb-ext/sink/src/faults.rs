@@ -1,4 +1,4 @@
-//! The known DuckLake bugs of each DuckDB version.
+//! The known bugs of each DuckDB version and its DuckLake.
 
 /// The first DuckDB version with the fixes listed in `ducklake/ducklake_1_5/mod.rs`.
 const FIXED_IN: (u32, u32) = (2, 0);
@@ -20,6 +20,9 @@ pub struct Faults {
     pub replaces_placeholders: bool,
     /// Renaming a table loses earlier alterations from the same transaction.
     pub forgets_alterations: bool,
+    /// A secondary index loses the changes that were replayed from the write-ahead log, if its
+    /// database is closed before its table is used.
+    pub loses_index_entries: bool,
 }
 
 impl Faults {
@@ -36,6 +39,7 @@ impl Faults {
             rounds_fractions: !fixed,
             replaces_placeholders: true,
             forgets_alterations: !fixed,
+            loses_index_entries: !fixed,
         }
     }
 }

@@ -66,6 +66,7 @@ pub use key_filter::{KEY_FILTER, KeyFilter};
 pub use lake_files::{DEFINITION_TABLES, LakeFiles, MissingFiles};
 pub use locator::{Locators, ROW_FILTER};
 pub use maintenance::{MaintenanceChange, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport};
+pub use native::indexes;
 pub use open::open;
 pub use owner::{Owner, is_alive, new_owner};
 pub use ranges::Ranges;

@@ -156,6 +156,11 @@ pub trait RowWriter: SchemaWriter {
         Ok(())
     }
 
+    /// If a table's mapping declares indexes, replaces the table with a sorted copy that has them.
+    fn reindex(&mut self, _table: &MirrorTable) -> Result<()> {
+        Ok(())
+    }
+
     /// Returns true if the caller should reload the table instead of applying `changes`, for
     /// example because they would leave too many dead rows. The sink may count those rows.
     fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool>;

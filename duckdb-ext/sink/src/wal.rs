@@ -8,6 +8,7 @@ use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::sql::{Sql, ident, sql};
 
 /// The write-ahead log of a mirror's database, or of its lake's catalog.
+#[derive(Clone)]
 pub struct Wal {
     /// The CHECKPOINT statement.
     statement: Sql,

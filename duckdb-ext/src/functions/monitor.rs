@@ -69,9 +69,10 @@ impl InstanceObserver {
             targets.map(|mirror| (mirror.target.catalog.as_str(), &mirror.target)).collect();
         let (_busy, instance) = (busy()?, self.instance.upgrade()?);
         let session = instance.sessions.lease().ok()?;
-        let rows = targets
-            .into_iter()
-            .filter_map(|(name, target)| Some(json!({"database": name, "bytes": size(&session, target).ok()?})));
+        let rows = targets.into_iter().filter_map(|(name, target)| {
+            let bytes = size(&session, target).ok()?;
+            Some(json!({"database": name, "bytes": bytes, "snapshots": snapshots(&session, target)}))
+        });
         Some(rows.collect())
     }
 }
@@ -154,6 +155,12 @@ fn size(session: &Session, target: &Target) -> Result<u64> {
              WHERE tag = 'IN_MEMORY_TABLE'"
         )),
     }
+}
+
+/// Counts a lake's snapshots. DuckLake's `snapshots()` would also parse the changes of each.
+fn snapshots(session: &Session, target: &Target) -> Option<u64> {
+    let catalog = target.lake.then(|| target.metadata())?;
+    session.value(&sql!("SELECT count(*)::VARCHAR FROM {catalog}.ducklake_snapshot")).ok()??.parse().ok()
 }
 
 fn json(field: Field) -> Value {

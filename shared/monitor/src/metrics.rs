@@ -64,8 +64,11 @@ const VERIFICATION: &[Definition<Value>] = &[
     ("maniac_verify_last_success_timestamp_seconds", "The time of the last successful verification, or 0.", |row| row["last_success"].as_f64()),
 ];
 
-const STORAGE: &[Definition<Value>] =
-    &[("maniac_storage_bytes", "The size of a database or lake that holds mirrors.", |row| row["bytes"].as_f64())];
+#[rustfmt::skip]
+const STORAGE: &[Definition<Value>] = &[
+    ("maniac_storage_bytes", "The size of a database or lake that holds mirrors.", |row| row["bytes"].as_f64()),
+    ("maniac_lake_snapshots", "The snapshots of a lake, including those of other writers.", |row| row["snapshots"].as_f64()),
+];
 
 #[rustfmt::skip]
 const STORE: &[Definition<StoreStatus>] = &[

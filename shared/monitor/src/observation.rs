@@ -97,7 +97,8 @@ pub trait Observer: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns the `database` and the `bytes` of each database or lake that holds mirrors.
+    /// Returns the `database` and the `bytes` of each database or lake that holds mirrors, and the
+    /// number of `snapshots` of a lake.
     fn storage(&self) -> Vec<Value> {
         Vec::new()
     }

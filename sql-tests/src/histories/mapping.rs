@@ -26,6 +26,7 @@ pub struct Mapping {
     /// In a lake.
     partition_by: Vec<String>,
     sort_by: Vec<String>,
+    indexes: Vec<String>,
     history: Option<String>,
     soft_delete_table: Option<String>,
 }
@@ -104,6 +105,9 @@ impl Mapping {
                 mapping.sort_by.push(format!("{} DESC", column.name));
             }
         }
+        if !in_lake {
+            mapping.indexes = mapping.rename.iter().map(|(_, to)| to.clone()).collect();
+        }
         // Another mapping's may have other types.
         match dice.chance(40).then(|| dice.below(1 << 20)) {
             Some(number) if number % 3 == 0 && columns[0].name != "_rowid_" => {
@@ -143,9 +147,14 @@ impl Mapping {
                 call += &format!(", {parameter} := {}", literal(name));
             }
         }
-        let Mapping { columns, exclude, partition_by, sort_by, .. } = self;
-        let lists =
-            [("columns", columns), ("exclude_columns", exclude), ("partition_by", partition_by), ("sort_by", sort_by)];
+        let Mapping { columns, exclude, partition_by, sort_by, indexes, .. } = self;
+        let lists = [
+            ("columns", columns),
+            ("exclude_columns", exclude),
+            ("partition_by", partition_by),
+            ("sort_by", sort_by),
+            ("indexes", indexes),
+        ];
         for (parameter, names) in lists {
             let names: Vec<String> = names.iter().map(|name| literal(name)).collect();
             call += &format!(", {parameter} := [{}]::VARCHAR[]", names.join(", "));

@@ -49,7 +49,8 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
     let selection = if selection.is_all() { applier.options().selection.clone() } else { selection.clone() };
     let can_fork = |table: &MirrorTable| {
         let is_whole = applier.sink().is_intact(table) && !applier.rejects().may_have(&table.name);
-        selection.has(&table.source) && delta::is_possible(table) && table.history().is_none() && is_whole
+        let needs_own_table = table.history().is_some() || table.has_indexes();
+        selection.has(&table.source) && delta::is_possible(table) && !needs_own_table && is_whole
     };
     let tables: Vec<MirrorTable> =
         applier.state().tables.iter().filter(|table| can_fork(table)).map(|table| (**table).clone()).collect();

@@ -10,7 +10,7 @@ use maniac_model::source::SourceTable;
 use maniac_model::sql::Sql;
 use maniac_sink::state::{self, State};
 use maniac_sink::{
-    Connection, Drift, MaintenanceChange, Owner, Target, applied_time, applied_version, is_alive, upsert,
+    Connection, Drift, MaintenanceChange, Owner, Target, applied_time, applied_version, indexes, is_alive, upsert,
 };
 use maniac_views::Functions;
 
@@ -58,6 +58,7 @@ pub fn resume(
         return salvage::rebuild(applier, found, progress);
     }
     take_ownership(applier, state)?;
+    let trusted = drop_untrusted_indexes(applier)?;
     if resync {
         return reload::start_over(applier, common, progress);
     }
@@ -88,6 +89,10 @@ pub fn resume(
         // A tag or a checkpoint has kept the version, but it may be that of a restored store.
         Ok(_) if is_unverifiable => return reload::start_over(applier, None, progress),
         sources => validate_tables(applier, &sources?, drift, progress)?,
+    }
+    let tables = applier.state().tables.clone();
+    for table in tables.iter().filter(|table| !indexes::are_present(table, &trusted)) {
+        applier.transaction(|cx| cx.sink.reindex(table))?;
     }
     if has_new_selection {
         applier.source().check_readable(version, table_filter(applier.options()))?;
@@ -182,6 +187,16 @@ fn validate_tables(applier: &mut Applier, sources: &[SourceTable], drift: Drift,
         applier.committed_schema_change();
     }
     Ok(())
+}
+
+/// Returns the indexes that remain. Views create theirs again in the next batch.
+fn drop_untrusted_indexes(applier: &Applier) -> Result<Vec<String>> {
+    let views = applier.state().views.tables();
+    let may_have_any = !views.is_empty() || applier.mappings().iter().any(|(_, mapping)| !mapping.indexes.is_empty());
+    match may_have_any && applier.sink().target().has_indexes() {
+        true => indexes::drop_untrusted(applier.connection(), &views),
+        false => Ok(Vec::new()),
+    }
 }
 
 pub fn row_counts(applier: &Applier) -> Result<Vec<LoadedTable>> {

@@ -168,6 +168,10 @@ pub fn bind(session: &Session, target: &Target, table: &mut MirrorTable) -> Resu
         let message = "only tables in a lake have partitions: use sort_by, which also lets queries skip rows";
         return Err(table_error(&table.source, MappingError::new("partition_by", message)));
     }
+    if target.has_lake && !projection.layout.indexes.is_empty() {
+        let message = "a lake has no indexes, so neither has a tiered mirror: use sort_by or partition_by";
+        return Err(table_error(&table.source, MappingError::new("indexes", message)));
+    }
     let projection = Arc::new(projection);
     table.projection = Some(projection.clone());
     projection.layout.check_types(&table.output_columns()).map_err(|problem| table_error(&table.source, problem))

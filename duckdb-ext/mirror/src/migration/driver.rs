@@ -10,7 +10,7 @@ use maniac_host::sessions::PendingValue;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, Mappings, MirrorTable, Names, keep_widened};
 use maniac_model::source::now_ms;
-use maniac_sink::{Connection, state};
+use maniac_sink::{Connection, indexes, state};
 use maniac_views::{Functions, Readiness, ViewRequest};
 
 use crate::apply::applier::Applier;
@@ -261,6 +261,7 @@ impl Migration {
             match cx.state.tables.take(source) {
                 Some(old) if !rolls_back && cx.sink.can_alter(&old.name) && cx.sink.is_intact(&old) => {
                     cx.state.tables.names().release(&old.name);
+                    indexes::remove(cx.sink.connection(), &old)?;
                     loader::rename(cx.sink, cx.rejects, cx.source_views, &old.name, &next.shadow_name())?;
                 }
                 Some(old) => loader::drop_table(cx.sink, cx.state, cx.rejects, &old.name)?,
@@ -272,6 +273,7 @@ impl Migration {
                 None => MirrorTable { name: cx.state.tables.names().claim(&name), ..shadow.clone() },
             };
             loader::rename(cx.sink, cx.rejects, cx.source_views, &shadow.name, &table.name)?;
+            cx.sink.reindex(&table)?;
             cx.state.views.table_reloaded(&table.name);
             cx.state.tables.add(table);
             cx.state

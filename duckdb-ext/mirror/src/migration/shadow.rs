@@ -12,7 +12,7 @@ use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, OnMismatch};
 use maniac_model::source::{Commit, Reader, Row, Source};
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Sql, sql};
 use maniac_sink::netting::{Net, NetTable, net};
 use maniac_sink::upsert::Outcome;
 use maniac_sink::{Connection, RowsJob, Sink};
@@ -152,8 +152,11 @@ impl Shadow {
     fn fill(&mut self, sink: &mut dyn Sink, rejects: &mut Rejects, mut reader: Box<dyn Reader>) -> Result<StepOutcome> {
         let mut rows = self.read(&mut *reader)?;
         if rows.changes.is_empty() {
-            self.sort(sink.connection())?;
-            sink.filled(&self.table, self.rows_read)?;
+            // DuckDB cannot rename a table with indexes, so the swap sorts and indexes it.
+            if !self.table.has_indexes() {
+                self.sort(sink.connection())?;
+                sink.filled(&self.table, self.rows_read)?;
+            }
             self.phase = Phase::Following { is_checked: false };
         } else if self.resolve_mismatches(sink, rejects, &mut rows)? {
             let Connection { session, target, .. } = sink.connection();
@@ -174,11 +177,9 @@ impl Shadow {
         let Connection { session, target, .. } = connection;
         let order = self.table.projection.as_ref().and_then(|projection| projection.order());
         let Some(order) = order.filter(|_| !target.has_layouts()) else { return Ok(()) };
-        let (name, columns) = (target.table(&self.table.name), self.positional_names());
+        let name = target.table(&self.table.name);
         prefer_order(session, true)?;
-        let names: Vec<Sql> = self.table.output_columns().iter().map(|(name, _)| ident(name)).collect();
-        let sorted = sql!("FROM {name} AS t({columns}){order}");
-        session.run(&sql!("CREATE OR REPLACE TABLE {name} ({}) AS {sorted}", names.iter().joined(", "))).map(drop)
+        session.run(&sql!("CREATE OR REPLACE TABLE {name} AS FROM {name}{order}")).map(drop)
     }
 
     fn follow(

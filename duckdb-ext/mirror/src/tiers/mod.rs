@@ -2,6 +2,7 @@
 //! publishes an inventory of its contents, and the hot tier moves rows accordingly.
 
 pub(crate) mod backup;
+mod clock;
 pub(crate) mod lake_tier;
 mod planner;
 

@@ -9,6 +9,8 @@ use maniac_model::sql::{Sql, literal, sql};
 use maniac_sink::tiered::{DataFile, LakeTable, TierLink, TieringKey, WarmUpRule, time_column, time_in};
 use maniac_sink::{Connection, Ranges};
 
+use crate::tiers::clock::condition_at;
+
 /// The ranges of a warm-up rule are cached for this long, because finding them may scan the table.
 const WARM_UP_CACHE_MS: i64 = 60 * 60 * 1000;
 
@@ -105,7 +107,7 @@ impl TierPlanner {
         now: i64,
     ) -> Result<Ranges> {
         let name = &lake.table.name;
-        if !rule.has(now) {
+        let Some(time) = rule.time_in_season(now) else {
             // Bind the condition of an inactive rule too, so that a mistake is reported early.
             return ranges_where(
                 connection,
@@ -113,11 +115,15 @@ impl TierPlanner {
                 tiering_key,
                 &sql!("false AND ({}\n)", Sql::unchecked(&rule.condition)),
             );
-        }
+        };
         if let Some((keys, _)) = self.warm_ranges.get(name).filter(|(_, looked)| now - looked < WARM_UP_CACHE_MS) {
             return Ok(keys.clone());
         }
-        let keys = ranges_where(connection, lake, tiering_key, &Sql::unchecked(&rule.condition))?;
+        let condition = match time == now {
+            true => Sql::unchecked(&rule.condition),
+            false => condition_at(&connection.session, &rule.condition, time)?,
+        };
+        let keys = ranges_where(connection, lake, tiering_key, &condition)?;
         self.warm_ranges.insert(name.clone(), (keys.clone(), now));
         Ok(keys)
     }

@@ -80,6 +80,11 @@ impl PastTables {
                 mappings.set(&table.name, Mapping { target: mapping.target.clone().or(Some(name.into())), ..mapping });
             }
         }
+        // An indexed column need not have existed then.
+        for (table, mapping) in mappings.clone().iter().filter(|(_, mapping)| !mapping.indexes.is_empty()) {
+            let target = mapping.target.clone().or(Some(table.into()));
+            mappings.set(table, Mapping { target, indexes: Vec::new(), ..mapping.clone() });
+        }
         for table in chosen.iter().filter(|table| report.lineage.leak(&mappings, table).is_none()) {
             let former = now.position(&table.name).map(|index| &*now[index]);
             let past = match form(session, target, &mappings, table, former) {

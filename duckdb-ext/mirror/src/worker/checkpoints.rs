@@ -13,8 +13,9 @@ use std::time::{Duration, Instant};
 use maniac_host::Session;
 use maniac_host::sessions::Sessions;
 use maniac_model::error::Result;
-use maniac_sink::Wal;
+use maniac_sink::{Wal, indexes};
 
+use crate::apply::applier::Applier;
 use crate::mirror::Mirror;
 
 /// A checkpoint is overdue when the log exceeds DuckDB's threshold by this factor.
@@ -66,4 +67,13 @@ pub fn run_if_overdue(sessions: &Weak<Sessions>, mirror: &Mirror, session: &Sess
         thread::sleep(RETRY_INTERVAL);
     }
     Ok(())
+}
+
+/// Protects the secondary indexes of an idle or stopping mirror (design note 137).
+pub fn persist_indexes(applier: &Applier, wal: Option<&Wal>) {
+    let state = applier.state();
+    let has_indexes = state.views.has_indexes() || state.tables.iter().any(|table| table.has_indexes());
+    if let Some(Err(error)) = wal.filter(|_| has_indexes).map(|wal| indexes::persist(applier.connection(), wal)) {
+        tracing::warn!(kind = ?error.kind(), "DuckDB checkpoint failed");
+    }
 }

@@ -419,8 +419,10 @@ impl Worker {
         if self.scheduler.is_idle(Instant::now()) {
             self.has_idle_work = false;
             let has_work = || mirror.has_request() || !mirror.source.head().is_ok_and(|newest| newest <= head);
+            let wal = self.wal.clone();
             self.with_duckdb(|pipeline| {
                 pipeline.applier.build_indexes(&has_work);
+                checkpoints::persist_indexes(&pipeline.applier, wal.as_ref());
                 Ok(())
             })?;
         }
@@ -564,13 +566,14 @@ impl Worker {
     /// Detaches, and moves the connection to `returned` if it belongs to a pool. If the process is
     /// exiting, DuckDB must not be called, and a connection of the worker's own leaks.
     pub fn finish(self, returned: Option<&mut Lease>) {
-        let Worker { sessions, mirror, mut pipeline, mut has_panicked, reopen_guard, .. } = self;
+        let Worker { sessions, mirror, mut pipeline, mut has_panicked, reopen_guard, wal, .. } = self;
         let _span = span(&mirror).entered();
         let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
         let sessions = sessions.upgrade();
         let (may_call, work) = (busy(), sessions.as_ref().and_then(|sessions| sessions.work()));
         if work.is_some() && !has_panicked {
-            match threads::catch(|| pipeline.detach()) {
+            let detach = || pipeline.detach().map(|()| checkpoints::persist_indexes(&pipeline.applier, wal.as_ref()));
+            match threads::catch(detach) {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => mirror.update(|report| report.set_last_error(&error)),
                 Err(_) => has_panicked = true,

@@ -1,4 +1,6 @@
-//! The partitioning and sort order of a mapped table.
+//! The partitioning, sort order and indexes of a mapped table.
+
+use std::collections::BTreeSet;
 
 use super::mapping::{Mapping, MappingError};
 use crate::sql::{Joined, Sql, sql};
@@ -8,6 +10,8 @@ pub struct Layout {
     /// The partition keys, which apply only in lakes.
     pub partitions: Vec<Term>,
     pub order: Vec<Term>,
+    /// The positions of the columns that have a secondary index.
+    pub indexes: BTreeSet<usize>,
 }
 
 /// A partition key or sort key: a column index with its surrounding SQL, as in `year("day")`.
@@ -20,20 +24,24 @@ pub struct Term {
 
 /// The partition transforms for dates and timestamps.
 const PARTS: [&str; 4] = ["year", "month", "day", "hour"];
+/// The types that DuckDB cannot index, apart from lists and arrays.
+const UNINDEXABLE: [&str; 6] = ["STRUCT", "TUPLE", "MAP", "UNION", "VARIANT", "INTERVAL"];
 
 impl Layout {
     pub fn of(mapping: &Mapping, names: &[&str]) -> Result<Layout, MappingError> {
         let partitions = mapping.partition_by.iter().map(|text| partition(text.trim(), names));
         let order = mapping.sort_by.iter().map(|text| ordered(text.trim(), names));
+        let indexes = mapping.indexes.iter().map(|text| indexed(text, names));
         let of_key = |key: &'static str| move |message| MappingError::new(key, message);
         Ok(Layout {
             partitions: partitions.collect::<Result<_, _>>().map_err(of_key("partition_by"))?,
             order: order.collect::<Result<_, _>>().map_err(of_key("sort_by"))?,
+            indexes: indexes.collect::<Result<_, _>>().map_err(of_key("indexes"))?,
         })
     }
 
     /// Fails if a time transform is applied to a column of another type. DuckLake would report that
-    /// only when it writes a file.
+    /// only when it writes a file. Also fails if an indexed column has a type without indexes.
     pub fn check_types(&self, shown: &[(&str, Sql)]) -> Result<(), MappingError> {
         for Term { before, column, .. } in &self.partitions {
             let (name, data_type) = &shown[*column];
@@ -41,6 +49,12 @@ impl Layout {
             if !is_time && PARTS.iter().any(|part| before.starts_with(part)) {
                 let message = format!("{before}{name}) needs a DATE or a TIMESTAMP, and {name} is {data_type}");
                 return Err(MappingError::new("partition_by", message));
+            }
+        }
+        for (name, data_type) in self.indexes.iter().map(|column| &shown[*column]) {
+            if data_type.ends_with(']') || UNINDEXABLE.iter().any(|prefix| data_type.starts_with(prefix)) {
+                let message = format!("{name} is {data_type}, which DuckDB cannot index: cast it, or omit its index");
+                return Err(MappingError::new("indexes", message));
             }
         }
         Ok(())
@@ -94,6 +108,13 @@ fn ordered(text: &str, names: &[&str]) -> Result<Term, String> {
     };
     let column = position(column, names).ok_or_else(|| unknown(column, names))?;
     Ok(Term { before: Sql::default(), column, after })
+}
+
+fn indexed(text: &str, names: &[&str]) -> Result<usize, String> {
+    position(text, names).ok_or_else(|| match text.contains([',', '(']) {
+        true => format!("{text} is not one column: index the most selective column, or a computed one"),
+        false => unknown(text, names),
+    })
 }
 
 fn position(name: &str, names: &[&str]) -> Option<usize> {

@@ -35,6 +35,9 @@ pub struct Mapping {
     /// Columns of the mapped table, with `DESC` or without, in whose order its rows are written.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sort_by: Vec<String>,
+    /// Columns of the mapped table that get a secondary index each.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub indexes: Vec<String>,
     /// The name of the history table.
     #[serde(rename = "history_table", skip_serializing_if = "Option::is_none")]
     pub history: Option<String>,

@@ -168,6 +168,18 @@ impl MirrorTable {
         self.projection.as_ref()?.history.as_ref()
     }
 
+    /// Returns the names of the output columns for which the mapping declares an index.
+    pub fn indexed_columns(&self) -> impl Iterator<Item = &str> {
+        self.projection.iter().flat_map(|projection| {
+            projection.layout.indexes.iter().map(|column| projection.outputs[*column].name.as_str())
+        })
+    }
+
+    /// Returns true if the mapping declares an index.
+    pub fn has_indexes(&self) -> bool {
+        self.indexed_columns().next().is_some()
+    }
+
     /// Returns the columns of a source scan. For a mapped table they end with the row's key as
     /// JSON.
     pub fn scanned(&self) -> Vec<(String, ColumnType)> {

@@ -29,7 +29,7 @@ pub struct Projection {
     pub needed: BTreeSet<String>,
     /// The names that its expressions read, in lower case.
     pub read: BTreeSet<String>,
-    /// The partitioning and sort order.
+    /// The partitioning, sort order and indexes.
     pub layout: Layout,
     /// The history table or soft-delete table.
     pub history: Option<History>,
@@ -55,15 +55,15 @@ impl Projection {
         self.named(from, (0..self.outputs.len()).map(|index| sql!("c{index}")).collect())
     }
 
-    /// Returns the ORDER BY clause for loading a native table from `rows_of`.
+    /// Returns the ORDER BY clause of a native table, which refers to columns by position.
     pub fn order(&self) -> Option<Sql> {
-        let order = listed(&self.layout.order, |index| sql!("c{index}"));
+        let order = listed(&self.layout.order, |index| sql!("{}", index + 1));
         (!order.is_empty()).then(|| sql!(" ORDER BY {order}"))
     }
 
     /// Returns the ALTER TABLE clauses that set the partitioning and sort order in a lake.
     pub fn lake_layout(&self) -> Vec<Sql> {
-        let Layout { partitions, order } = &self.layout;
+        let Layout { partitions, order, .. } = &self.layout;
         let terms = [("PARTITIONED", partitions), ("SORTED", order)].into_iter().filter(|(_, terms)| !terms.is_empty());
         terms
             .map(|(what, terms)| sql!("SET {what} BY ({})", listed(terms, |index| ident(&self.outputs[index].name))))

@@ -97,6 +97,7 @@ impl PrimaryKeys {
     }
 
     /// Adds the key to a newly loaded table if it is small, and otherwise starts tracking it.
+    /// A table with secondary indexes gets it at any size, because DuckDB cannot add it later.
     pub fn filled(
         &mut self,
         Connection { session, target, .. }: &Connection,
@@ -105,7 +106,7 @@ impl PrimaryKeys {
     ) -> Result<()> {
         self.unindexed.remove(&table.name);
         match add_key(target, table) {
-            Some(statement) if rows <= self.eager_key_rows => drop(session.run(&statement)?),
+            Some(statement) if rows <= self.eager_key_rows || table.has_indexes() => drop(session.run(&statement)?),
             Some(_) => drop(self.unindexed.insert(table.name.clone(), Unindexed { rows, wasted_reads: 0 })),
             None => {}
         }

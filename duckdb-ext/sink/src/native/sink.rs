@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::bloat::Bloat;
 use super::compression::fsst_columns;
 use super::in_place::Update;
+use super::indexes;
 use super::primary_key::PrimaryKeys;
 use super::triggers::Triggers;
 use crate::forking::{SharedTables, catalog_fingerprint};
@@ -65,10 +66,16 @@ impl NativeSink {
     pub fn shrink(&mut self, table: &MirrorTable) -> Result<()> {
         let Some(rows) = self.bloat.recount(&self.connection, table)? else { return Ok(()) };
         tracing::info!(table = table.name, rows, "rebuilding a bloated table");
-        self.connection.locators.forget(&table.name);
-        let (name, key) = (self.connection.target.table(&table.name), table.output_key_index() + 1);
-        self.connection.session.run(&sql!("CREATE OR REPLACE TABLE {name} AS SELECT * FROM {name} ORDER BY {key}"))?;
+        self.rewrite(table, None)?;
         self.filled(table, rows)
+    }
+
+    /// Replaces a table with a copy without indexes. The ORDER BY clause defaults to the key.
+    fn rewrite(&self, table: &MirrorTable, order: Option<Sql>) -> Result<()> {
+        self.connection.locators.forget(&table.name);
+        let name = self.connection.target.table(&table.name);
+        let order = order.unwrap_or_else(|| sql!(" ORDER BY {}", table.output_key_index() + 1));
+        self.connection.session.run(&sql!("CREATE OR REPLACE TABLE {name} AS SELECT * FROM {name}{order}")).map(drop)
     }
 }
 
@@ -125,7 +132,19 @@ impl RowWriter for NativeSink {
     }
 
     fn filled(&mut self, table: &MirrorTable, rows: u64) -> Result<()> {
-        self.state.keys.filled(&self.connection, table, rows)
+        self.state.keys.filled(&self.connection, table, rows)?;
+        indexes::create(&self.connection, table)
+    }
+
+    fn reindex(&mut self, table: &MirrorTable) -> Result<()> {
+        if !table.has_indexes() {
+            return Ok(());
+        }
+        self.triggers.suspend(&self.connection, &table.name)?;
+        self.bloat.forget(&table.name);
+        self.rewrite(table, table.projection.as_ref().and_then(|projection| projection.order()))?;
+        // The number of rows matters only for a table without indexes.
+        self.filled(table, 0)
     }
 
     fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool> {

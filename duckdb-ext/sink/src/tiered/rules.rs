@@ -40,11 +40,13 @@ pub struct TemperaturePolicy {
     pub rows: u64,
 }
 
-/// A predicate for rows to keep hot, with an optional schedule, as in `every January: year(d) =
-/// year(now()) - 1`.
+/// A predicate for rows to keep hot, with an optional schedule, as in `every January, 3 days
+/// ahead: year(d) = year(now()) - 1`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WarmUpRule {
     every: Every,
+    /// How long before the season its rows become hot.
+    lead: Duration,
     /// The SQL predicate, as the user wrote it.
     pub condition: String,
 }
@@ -65,22 +67,32 @@ impl WarmUpRule {
     /// Parses the schedule. The predicate is not validated.
     ///
     /// # Errors
-    /// Returns a message if the schedule names neither a month nor a weekday.
+    /// Returns a message if the schedule names neither a month nor a weekday, or if its lead time
+    /// is invalid.
     pub fn parse(text: &str) -> Result<WarmUpRule, String> {
         let scheduled = text.trim_start().split_once(':').map(|(when, condition)| (when.to_lowercase(), condition));
         let Some((when, condition)) = scheduled.filter(|(when, _)| when.starts_with("every ")) else {
-            return Ok(WarmUpRule { every: Every::Day, condition: text.to_string() });
+            return Ok(WarmUpRule { every: Every::Day, lead: Duration::ZERO, condition: text.to_string() });
         };
-        let name = when["every ".len()..].trim();
+        let (season, lead) = when.split_once(',').unwrap_or((&when, "0 days ahead"));
+        let lead = lead.trim().strip_suffix(" ahead").and_then(maniac_base::duration::parse);
+        let lead = lead.ok_or_else(|| format!("'{when}' has no valid lead time: write '{season}, 3 days ahead'"))?;
+        let name = season["every ".len()..].trim();
         let among = |names: &str| names.split(' ').position(|known| known == name);
         let every = among(MONTHS).map(Every::Month).or_else(|| among(WEEKDAYS).map(Every::Weekday));
         let every =
             every.ok_or_else(|| format!("'{when}' is not a valid schedule: name a month or a day of the week"))?;
-        Ok(WarmUpRule { every, condition: condition.to_string() })
+        Ok(WarmUpRule { every, lead, condition: condition.to_string() })
     }
 
-    /// Returns true if the rule is active at a Unix time in milliseconds. Schedules use UTC.
-    pub fn has(&self, time_ms: i64) -> bool {
+    /// Returns `now_ms` during the season, the season's start during the lead time, and otherwise
+    /// `None`. Times are Unix times in milliseconds, and schedules use UTC.
+    pub fn time_in_season(&self, now_ms: i64) -> Option<i64> {
+        let times = (now_ms.div_euclid(DAY_MS)..).map(|day| now_ms.max(day * DAY_MS));
+        times.take_while(|time| Duration::from_millis(time.abs_diff(now_ms)) <= self.lead).find(|time| self.has(*time))
+    }
+
+    fn has(&self, time_ms: i64) -> bool {
         let day = time_ms.div_euclid(DAY_MS);
         match self.every {
             Every::Day => true,
@@ -104,5 +116,14 @@ mod tests {
         assert!(has("every Friday: true", 7) && !has("every Friday: true", 1));
         assert_eq!(WarmUpRule::parse("d::DATE > '2026-01-01'").unwrap().condition, "d::DATE > '2026-01-01'");
         assert!(WarmUpRule::parse("every winter: true").unwrap_err().contains("name a month"));
+    }
+
+    #[test]
+    fn a_lead_time_advances_only_the_start_of_a_season() {
+        let (friday, lead) = (20_483 * DAY_MS, 3 * DAY_MS / 2);
+        let rule = WarmUpRule::parse("every Friday, 36 hours ahead: true").unwrap();
+        let times = [-lead - 1, -lead, -1, DAY_MS - 1, DAY_MS].map(|offset| rule.time_in_season(friday + offset));
+        assert_eq!(times, [None, Some(friday), Some(friday), Some(friday + DAY_MS - 1), None]);
+        assert!(WarmUpRule::parse("every Friday, Monday: true").unwrap_err().contains("lead time"));
     }
 }

@@ -132,6 +132,11 @@ impl MaterializedViews {
         own.chain((!self.list.is_empty()).then(|| VIEWS_TABLE.to_string())).collect()
     }
 
+    /// Returns true if a view is known to have an index.
+    pub fn has_indexes(&self) -> bool {
+        self.list.iter().flat_map(|view| &view.steps).any(|step| step.index.exists)
+    }
+
     /// Returns true if a view reads this mirror table.
     pub fn reads(&self, table: &str) -> bool {
         self.list.iter().any(|view| view.reads(table))

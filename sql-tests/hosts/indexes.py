@@ -1,0 +1,122 @@
+"""Secondary indexes under schema changes, evolutions, old readers and crashes.
+
+PYTHONPATH selects the version of DuckDB.
+"""
+
+import contextlib
+import glob
+import os
+import shutil
+import sys
+
+import duckdb
+
+from lake_catalog import DIST, open_store
+from polling import eventually
+
+INDEXES = "indexes := ['a', 'b']"
+
+
+class Mirror:
+    def __init__(self, rows):
+        self.app, self.table, self.crashes = open_store(), "t", 0
+        self.app.executescript(
+            "CREATE TABLE t(id INTEGER PRIMARY KEY, spare TEXT, a INTEGER, b TEXT); "
+            f"WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {rows}) "
+            "INSERT INTO t SELECT i, '', i / 3, 'b' || (i / 2) FROM s"
+        )
+        self.open()
+        self.run(f"CALL maniac_map('shop', 't', {INDEXES})")
+        self.run("CALL maniac_view('shop', 'sevens', 'SELECT id FROM t WHERE a = 7')")
+
+    def open(self):
+        self.db = duckdb.connect(f"olap{self.crashes}.db", config={"allow_unsigned_extensions": True, "threads": 2})
+        self.run(f"SET wal_autocheckpoint = '1GB'; LOAD '{DIST}/maniac.duckdb_extension'; CALL maniac_attach('shop.maniac')")
+
+    def run(self, sql):
+        return self.db.execute(sql).fetchall()
+
+    def write(self, sql):
+        self.app.executescript(f"BEGIN; {sql}; COMMIT")
+        self.run("CALL maniac_wait('shop')")
+
+    def evolve(self, call, state="Done"):
+        self.run(f"CALL {call}")
+        status = self.run("SELECT state, error FROM maniac_evolve_status('shop', wait := true)")
+        assert status == [(state, None)], status
+
+    def check(self, indexed="ab"):
+        """Moves rows into and out of the lookups' results, and compares those with SQLite."""
+        self.write(f"UPDATE {self.table} SET a = (a + 1) % 10, b = 'b' || a WHERE id < 30")
+        for column, value in ("a", 7), ("b", "'b7'"):
+            lookup = f"SELECT b, id, a FROM {{}}{self.table} WHERE {column} = {value}"
+            assert sorted(self.run(lookup.format("shop."))) == sorted(self.app.execute(lookup.format(""))) != []
+            [(_, plan)] = self.run("EXPLAIN ANALYZE " + lookup.format("shop."))
+            assert ("Index Scan" in plan) == (column in indexed), plan
+        assert sorted(self.run("FROM shop.sevens")) == sorted(self.app.execute(f"SELECT id FROM {self.table} WHERE a = 7"))
+        status = self.run("SELECT errors, repaired_tables, last_error FROM maniac_status()")
+        assert status == [(0, 0, None)], status
+
+    def crash(self):
+        """Continues with the files that a crash would leave, after a client has opened and closed them."""
+        self.run("CALL maniac_pause('shop')")
+        for path in glob.glob(f"olap{self.crashes}.db*"):
+            shutil.copy(path, path.replace(str(self.crashes), str(self.crashes + 1)))
+        self.run("CALL maniac_detach('shop')")
+        self.db.close()
+        self.crashes += 1
+        duckdb.connect(f"olap{self.crashes}.db").close()
+        self.open()
+
+    def survives(self, action, indexed="ab", before="ab"):
+        """Runs an action while a reader still sees replaced rows, and then crashes."""
+        reader, lookup = self.db.cursor(), f"SELECT id FROM shop.{self.table} WHERE a = 7 ORDER BY id"
+        seen = reader.execute(f"BEGIN; {lookup}").fetchall()
+        self.check(before)
+        action()
+        self.check(indexed)
+        assert reader.execute(lookup).fetchall() == seen
+        reader.close()
+        self.crash()
+        self.check(indexed)
+
+
+def schema_changes():
+    mirror = Mirror(3000)
+    for sql in "ALTER TABLE t RENAME spare TO old", "ALTER TABLE t DROP old", "ALTER TABLE t ADD c", "UPDATE t SET a = 0.5 WHERE id = 99":
+        mirror.survives(lambda sql=sql: mirror.write(sql))
+    mirror.write("ALTER TABLE t RENAME TO u")
+    mirror.table = "u"
+    mirror.survives(lambda: mirror.run("CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac')"))
+    mirror.run("CALL maniac_detach('shop'); DROP INDEX shop._maniac_secondary_0_u; CALL maniac_attach('shop.maniac')")
+    mirror.check()
+
+
+def evolutions():
+    """The table exceeds a row group, and the size up to which any table gets its primary key."""
+    mirror = Mirror(130_000)
+    mirror.survives(lambda: mirror.evolve("maniac_evolve('shop', 't', indexes := ['b'], sort_by := ['id DESC'])"), "b")
+    assert mirror.run("SELECT id FROM shop.t LIMIT 1") == [(130_000,)]
+    mirror.survives(lambda: mirror.evolve("maniac_evolve_rollback('shop', 't')", "RolledBack"), before="b")
+    assert mirror.run("SELECT has_primary_key FROM duckdb_tables() WHERE table_name = 't'") == [(True,)]
+    mirror.survives(lambda: mirror.evolve("maniac_evolve('shop', 't')"), "")
+
+
+def readers_without_a_mirror():
+    def connect():
+        # A closed instance lives on until its mirrors have stopped.
+        with contextlib.suppress(duckdb.ConnectionException):
+            return duckdb.connect("olap0.db")
+
+    mirror = Mirror(3000)
+    mirror.check()
+    if duckdb.__version__ < "2":
+        eventually(lambda: not os.path.exists("olap0.db.wal"))
+    mirror.check()
+    mirror.db.close()
+    eventually(connect).close()
+    found = duckdb.connect("olap0.db").execute("SELECT id FROM shop.t WHERE a = 7").fetchall()
+    assert sorted(found) == sorted(mirror.app.execute("SELECT id FROM t WHERE a = 7"))
+
+
+globals()[sys.argv[2]]()
