@@ -40,7 +40,7 @@ case " ${*:-views} " in *" views "* | *" tpc_views "*)
 esac
 cpu=$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -1)
 
-for what in ${*:-sqlite shapes speedtest1 follow large_file migrations clones undo events store life writers capture delay backlog sustained mixed hattrick remote lazy cluster lake lake_cost iceberg tiers scan analytics branches tenants mappings updates keys views tpc_views wide_tables routing schema pages sizes large memory monitoring}; do
+for what in ${*:-sqlite shapes speedtest1 follow large_file migrations clones undo events store life writers capture delay backlog sustained mixed hattrick remote lazy cluster lake lake_cost iceberg tiers scan analytics branches tenants mappings updates keys views tpc_views dashboard_views wide_tables routing schema pages sizes large memory monitoring}; do
     load=$(cut -d' ' -f1-2 /proc/loadavg) began=$(date +%s)
     report=$("$bin" $(echo "$what" | tr = " "))
     {

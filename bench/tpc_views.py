@@ -117,7 +117,7 @@ def count_tpcds():
     with db:
         queries = generate(db, "tpcds", 0)
     mirror = attach("tpcds")
-    plan = "SELECT bool_and(statement IS NOT NULL), bool_and(cost = 'change') FROM maniac_view_plan('tpcds', ?)"
+    plan = "SELECT bool_and(statement IS NOT NULL), bool_and(cost <> 'data') FROM maniac_view_plan('tpcds', ?)"
     plans = [mirror.execute(plan, [query]).fetchone() for query in queries.values()]
     return sum(accepted for accepted, _ in plans), sum(accepted and follows for accepted, follows in plans)
 
@@ -150,4 +150,4 @@ pg_ivm runs in PGlite at scale factor {PEER_SCALE_FACTOR:g}, and is compared wit
 ratios would be lower at the full size. It gets the queries without ORDER BY and LIMIT, which it refuses.
 
 Of TPC-DS's 99 queries, {accepted} are accepted as written, without `refresh`. In {following} of them, the cost of
-every step follows the change.""")
+no step follows the data.""")

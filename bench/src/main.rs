@@ -129,6 +129,7 @@ fn main() -> ExitCode {
         Some("routing") => script("routing.py"),
         Some("tenants") => script("tenants.py"),
         Some("iceberg") => script_in(workspace_root().join(".venv/bin/python"), "iceberg.py"),
+        Some("dashboard_views") => script_in(workspace_root().join(".venv/bin/python"), "dashboard_views.py"),
         Some("tpc_views") => script_in(workspace_root().join(".venv/bin/python"), "tpc_views.py"),
         Some("wide_tables") => script_in(workspace_root().join(".venv/bin/python"), "wide_tables.py"),
         Some("speedtest1") => script("speedtest1.py"),

@@ -55,6 +55,11 @@ SELECT e, count(*) AS n FROM (SELECT unnest([k, x]) AS e FROM t) GROUP BY e
 SELECT p.a AS a, [e + p.b FOR e IN [1, 2]][2:] AS l, abs(p.b) AS version FROM (SELECT {a: k, b: -x} AS p FROM t)
 SELECT k, sum(f) AS total, avg(f) FILTER (x > 1) AS mean, sum(TRY_CAST(f AS FLOAT)) AS single FROM t GROUP BY k
 SELECT u.k, sum(f) AS total FROM u LEFT JOIN t ON t.k = u.k GROUP BY 1
+SELECT x FROM (SELECT * FROM (SELECT *, row_number() OVER (PARTITION BY k ORDER BY id DESC) AS n FROM t) WHERE n <= 2 AND x > 0)
+SELECT u.id, l.x, n FROM u LEFT JOIN (SELECT *, rank() OVER (PARTITION BY k ORDER BY x) AS n FROM t) l ON l.k = u.k AND n = 1 WHERE n IS NULL OR z > 1
+SELECT l.id, z FROM (SELECT *, count(*) OVER (PARTITION BY k) AS n FROM t) l LEFT JOIN u ON l.k = u.k AND n = 2 AND z > x
+SELECT id FROM (SELECT id, rank() OVER (PARTITION BY k ORDER BY id) AS n FROM t ORDER BY id LIMIT 4) WHERE n = 1
+SELECT count(*) AS c FROM (SELECT DISTINCT x, count(*) OVER (PARTITION BY k) AS n FROM t) WHERE n > 1
 """.strip().splitlines()
 ORDERED = """
 SELECT x FROM t ORDER BY id DESC LIMIT 4

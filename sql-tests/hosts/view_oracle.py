@@ -20,7 +20,7 @@ def canonical(value):
 class Oracle:
     """A store, and its mirror in a native database or a lake."""
 
-    def __init__(self, setup, lake=False):
+    def __init__(self, setup, lake=False, in_memory=False):
         loader = apsw.Connection(":memory:")
         loader.enable_load_extension(True)
         loader.load_extension(os.environ["DIST"] + "/maniac")
@@ -29,16 +29,16 @@ class Oracle:
         self.source.execute("PRAGMA synchronous = OFF")
         with self.source:
             setup(self.source)
-        self.views = {}
+        self.views, self.in_memory = {}, in_memory
         self.attach(lake)
 
     def attach(self, lake):
-        self.mirror = connect("olap.db")
+        self.mirror = connect(":memory:" if self.in_memory else "olap.db")
         self.run("SET threads = 1")
         if lake:
             self.run(f"LOAD '{os.environ['DUCKLAKE']}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')")
         self.run("CALL maniac_attach('db.maniac', mode := 'streaming'" + (", lake := 'lake')" if lake else ")"))
-        self.run(f"USE {'lake' if lake else 'olap'}.db")
+        self.run(f"USE {'lake' if lake else 'memory' if self.in_memory else 'olap'}.db")
 
     def run(self, sql, *parameters):
         return self.mirror.execute(sql, parameters).fetchall()

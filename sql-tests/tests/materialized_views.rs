@@ -7,7 +7,7 @@
 //! same at whatever step that is.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how many
-//! batches each has.
+//! batches each has. Cases with an even seed mix deltas with recomputed steps.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -18,6 +18,8 @@ use maniac_sql_tests::view_queries::{Fill, Relation, TABLES, changes, tables};
 use maniac_sql_tests::{Kind, Session, Tools, Value, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
+/// Forces recomputations, which small tables would never cause.
+const RECOMPUTE_EVERY: &str = "MANIAC_RECOMPUTE_EVERY";
 
 /// Changes that are more than a few rows.
 fn upheaval(dice: &mut Dice, large: bool, step: u64) -> String {
@@ -62,6 +64,9 @@ fn run(seed: u64, steps: u64) {
     writer.run("PRAGMA synchronous = OFF").unwrap();
     writer.run(&format!("{TABLES} BEGIN; {} COMMIT;", changes(&mut dice, 80))).unwrap();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
+    if seed.is_multiple_of(2) {
+        duckdb.set_variable(RECOMPUTE_EVERY, "3");
+    }
     duckdb.open("olap.db").unwrap();
     duckdb.run(&attach).unwrap();
     // Some cases change more rows than are listed in statements, for which joins have to be few.
@@ -184,14 +189,51 @@ fn random_views_match_in_the_newest_duckdb() {
     let queries: Vec<String> = (0..12).map(|index| composed(&mut dice, &tables(), 2, index % 3).0).collect();
     let batches: Vec<String> = (0..number("MANIAC_STEPS", 5)).map(|_| changes(&mut dice, 8)).collect();
     let script = "
-oracle = Oracle(lambda db: db.execute(SETUP))
+oracle = Oracle(lambda db: db.execute(SETUP), in_memory=IS_MIXED)
 for index, query in enumerate(QUERIES):
     assert (reason := oracle.create(f'v{index}', query)) is None, (query, reason)
 for batch in BATCHES:
     oracle.change(batch)
     assert not (differences := oracle.differences()), (batch, differences)
+(incremental, recomputed), = oracle.run('SELECT sum(incremental_updates), sum(recomputations) FROM maniac_views()')
+assert incremental > 0 and (not IS_MIXED or recomputed * 4 > incremental), (incremental, recomputed)
 print('compared')";
-    compare_in(VERSIONS[2], &format!("SETUP, QUERIES, BATCHES = {setup:?}, {queries:?}, {batches:?}"), script);
+    let inputs = format!("SETUP, QUERIES, BATCHES = {setup:?}, {queries:?}, {batches:?}");
+    compare_in(VERSIONS[2], &format!("{inputs}\nIS_MIXED = False"), script);
+    compare_in(VERSIONS[2], &with_recomputations(&format!("{inputs}\nIS_MIXED = True")), script);
+}
+
+fn with_recomputations(settings: &str) -> String {
+    format!("{settings}\nos.environ['{RECOMPUTE_EVERY}'] = '3'")
+}
+
+#[test]
+fn composed_views_match_with_recomputed_steps() {
+    compare_in(WITH_DUCKLAKE, &with_recomputations("LAKE = False"), include_str!("../hosts/composed_views.py"));
+}
+
+#[test]
+fn work_follows_what_has_changed() {
+    compare_in(WITH_DUCKLAKE, "IN_MEMORY = True", include_str!("../hosts/view_costs.py"));
+    compare_in(VERSIONS[2], "IN_MEMORY = False", include_str!("../hosts/view_costs.py"));
+}
+
+fn compare_state(version: &str, target: &str, commits: u64, views: &[&str]) {
+    let settings = format!("TARGET, COMMITS, NAMES = '{target}', {commits}, {views:?}");
+    compare_in(version, &settings, include_str!("../hosts/view_state.py"));
+}
+
+#[test]
+fn state_in_memory_is_bounded() {
+    for view in ["joined", "totals", "extremes", "medians", "balances", "latest", "newest", "ranks"] {
+        compare_state(WITH_DUCKLAKE, "memory", number("MANIAC_COMMITS", 45), &[view]);
+    }
+}
+
+#[test]
+fn state_in_a_file_or_a_lake_is_bounded() {
+    compare_state(VERSIONS[2], "file", 15, &["totals", "balances"]);
+    compare_state(WITH_DUCKLAKE, "lake", 8, &["totals", "balances"]);
 }
 
 #[test]
@@ -213,6 +255,7 @@ fn composed_views_match_natively() {
 #[ignore = "it takes a minute; `make torture` runs it"]
 fn composed_views_match_in_a_lake() {
     compare_in(WITH_DUCKLAKE, "LAKE = True", include_str!("../hosts/composed_views.py"));
+    compare_in(WITH_DUCKLAKE, &with_recomputations("LAKE = True"), include_str!("../hosts/composed_views.py"));
     compare_in(WITH_DUCKLAKE, "LAKE = True", include_str!("../hosts/view_lifecycle.py"));
 }
 

@@ -20,6 +20,8 @@ pub static VIEWS: Function<Instance> = Function {
         ("reason", Kind::Text),
         ("sql", Kind::Text),
         ("version", Kind::Integer),
+        ("incremental_updates", Kind::Integer),
+        ("recomputations", Kind::Integer),
     ],
     is_long: |_, _| false,
     start: views,
@@ -33,7 +35,9 @@ fn views(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                    (kind, class): (&str, Option<&str>),
                    reason: Option<String>,
                    sql: String,
-                   version: Option<Version>| {
+                   version: Option<Version>,
+                   counts: Option<[u64; 2]>| {
+            let count = |index: usize| counts.map_or(Field::Null, |counts| Field::Integer(counts[index] as i64));
             vec![
                 Field::text(mirror.name.clone()),
                 Field::text(view),
@@ -43,16 +47,26 @@ fn views(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                 Field::optional(reason),
                 Field::text(sql),
                 version.map_or(Field::Null, |version| Field::Integer(version.0 as i64)),
+                count(0),
+                count(1),
             ]
         };
         let current = report.complete.max(report.applied);
         rows.extend(report.views.into_iter().map(|view| {
             let version = view.reason.is_none().then_some(current);
-            row(view.name, ("source", None), view.reason, view.sql, version)
+            row(view.name, ("source", None), view.reason, view.sql, version, None)
         }));
         rows.extend(report.maintained_views.into_iter().map(|view| {
             let version = (view.is_live && !view.is_awaiting_rows).then(|| view.version.unwrap_or(current));
-            row(view.name, ("maintained", view.class.map(|class| class.name())), Some(view.reason), view.sql, version)
+            let counts = Some([view.incremental_updates, view.recomputations]);
+            row(
+                view.name,
+                ("maintained", view.class.map(|class| class.name())),
+                Some(view.reason),
+                view.sql,
+                version,
+                counts,
+            )
         }));
     }
     Ok(Box::new(rows.into_iter().map(Ok)))

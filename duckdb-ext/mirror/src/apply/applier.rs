@@ -465,6 +465,7 @@ impl Applier {
         }
         self.state.views.restart_due();
         self.recompute_stale_views(false)?;
+        self.state.views.maintain_tables(&mut *self.sink);
         self.refreshes.start_due(&mut self.state.views, self.sink.connection(), self.state.version);
         Ok(())
     }

@@ -52,7 +52,7 @@ pub fn prepare(
     commits: &[Commit],
     rows: &[(String, NetTable)],
 ) -> Result<Prepared> {
-    state.views.add_indexes(sink.connection());
+    state.views.maintain_tables(sink);
     let view_lookups = |table: &MirrorTable| {
         let others = rows.iter().filter(|(source, _)| *source != table.source);
         let others = others.filter_map(|(source, net)| Some((&state.tables[state.tables.position(source)?], net)));
@@ -212,7 +212,7 @@ fn write_rows(
     if !keeps_schema || cx.rejects.may_have(&table.name) {
         changes.unchanged.clear();
     }
-    let for_views = keeps_schema && cx.state.views.has_dependents(&table.name);
+    let for_views = keeps_schema && cx.state.views.needs_delta(table, changes);
     let known =
         for_views.then(|| changed_rows::register(session, cx.source, table, changes, cx.state.version)).flatten();
     if known.is_none() {

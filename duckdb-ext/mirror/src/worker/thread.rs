@@ -459,10 +459,9 @@ impl Worker {
             lake.expedite(last);
         }
         let tables = stats.altered.then(|| report_tables(&self.pipeline.applier));
-        if stats.altered || self.pipeline.applier.state().views.has_refreshed_views() {
-            report_views(mirror, &self.pipeline.applier);
-        }
+        let views = self.pipeline.applier.materialized_views();
         mirror.update(|report| {
+            report.maintained_views = views;
             if let Some(tables) = tables {
                 tables(report);
             }

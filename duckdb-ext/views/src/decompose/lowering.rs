@@ -6,6 +6,7 @@ use std::mem::take;
 use super::aggregate_call::{AggregateCall, aggregate};
 use super::correlated::{Correlated, Link};
 use super::join::{Join, Rows, Source};
+use super::pushdown::push_down;
 use super::query::{
     ColumnId, Definitions, Expr, Grouping, Input, JoinKind, Limit, Operator, Select, SetOperator, define, expanding,
 };
@@ -56,6 +57,7 @@ impl Lowering<'_> {
 
     /// Lowers FROM and WHERE, and rewrites the other clauses to read the resulting join.
     pub fn filtered_input(&mut self, select: &mut Select, outer: &Join) -> PlanResult<(Join, Vec<Link>)> {
+        push_down(select);
         let (outer_columns, mut join, mut links) = (select.outer_columns(), Join::default(), Vec::new());
         let from = Select { input: select.input.clone(), relations: select.relations.clone(), ..Select::default() };
         if !from.outer_columns().is_empty() {

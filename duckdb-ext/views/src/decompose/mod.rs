@@ -16,6 +16,7 @@ mod expression;
 mod join;
 mod lowering;
 mod namespace;
+mod pushdown;
 mod query;
 mod steps;
 mod subquery;

@@ -168,7 +168,7 @@ impl<'p> Steps<'p> {
             let mut changed = planner.step(&join.select(&[keys, &[Expr::literal("true")]].concat())?)?;
             changed.joined.iter_mut().for_each(|joined| joined.row.truncate(keys.len()));
             let shape = Shape::Groups { columns: join.print_all(&columns)?, clauses, keys: (0..keys.len()).collect() };
-            let cost = if keys.is_empty() { Cost::Data } else { changed.cost };
+            let cost = if keys.is_empty() { Cost::Data } else { changed.cost.max(Cost::Group) };
             Ok(StepPlan {
                 class,
                 reason: reason.to_string(),
@@ -195,8 +195,7 @@ impl<'p> Steps<'p> {
             sql!("SELECT * FROM ({rows}) ORDER BY {sorted} LIMIT {count}"),
             Size::Groups,
             |planner, query| {
-                let StepPlan { joined, cost, .. } = planner.step(&rows)?;
-                let cost = if join.size() == Size::Table { Cost::Data } else { cost };
+                let (joined, cost) = (planner.step(&rows)?.joined, Cost::Data);
                 let reason =
                     format!("it keeps the first {count} rows, and is recomputed if one of them is changed or removed");
                 Ok(StepPlan {
@@ -251,7 +250,7 @@ impl<'p> Steps<'p> {
         // Steps after the one that the result reads are not needed.
         let Source { id, relation, .. } = &join.sources[0];
         self.list.truncate(self.list.iter().take_while(|step| step.name != relation.name).count() + 1);
-        let keys = self.list.last().map_or(Vec::new(), |step| step.plan.keys());
+        let keys = self.list.last().map_or(Vec::new(), |step| step.plan.delta_keys());
         let position = |index| columns.iter().position(|value| *value == Expr::column(*id, index));
         let projection = Projection {
             key: keys.into_iter().map(position).collect(),

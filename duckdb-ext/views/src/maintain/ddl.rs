@@ -45,6 +45,10 @@ pub struct MaterializedView {
     pub version: Option<Version>,
     /// The start of the last completed computation in this process.
     pub computed_at: Option<Instant>,
+    /// How often a step has applied a delta, since the view was built or attached.
+    pub incremental_updates: u64,
+    /// How often a step was recomputed instead.
+    pub recomputations: u64,
     /// The floating-point columns that may hold sums, whose last digits can differ from DuckDB's.
     pub approximate_columns: Vec<String>,
 }
@@ -118,6 +122,8 @@ impl MaterializedViews {
                 is_awaiting_rows: view.is_awaiting_rows(),
                 version: self.version_of(view),
                 computed_at: view.computed_at,
+                incremental_updates: view.steps.iter().map(|step| step.incremental_updates).sum(),
+                recomputations: view.steps.iter().map(|step| step.recomputations).sum(),
                 approximate_columns: floats.filter(|_| has_float_sums).map(|column| column.name.clone()).collect(),
             }
         });

@@ -68,6 +68,9 @@ impl MaterializedViews {
                 phases.push((format!("{} changes", label(&table.name)), propagation));
             }
             phases.push(("end of a batch".to_string(), rows.explain_update(&changes)));
+            if !step.joined.is_empty() {
+                phases.push(("recomputing is cheaper".to_string(), rows.explain_rewrite(&rows.all_rows(), None)));
+            }
             if step.class == Class::Query {
                 phases = vec![(
                     "each read".to_string(),

@@ -7,27 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::catalog;
+use super::cost_model::CostModel;
 use super::definitions::ViewDefinitions;
-use super::histories::history_of;
 use super::renames::Renames;
 use super::resolver::Resolver;
-use super::small_delta::MAX_CHANGED;
-use super::table::ViewTable;
 use super::view::{ALWAYS, View, ViewState};
 use crate::parse::functions::Functions;
-use crate::plan::affected_keys::AffectedKeys;
-use crate::plan::delta::{DELTA, TableDelta, append_delta, create_delta, delta_query};
-use crate::plan::graph::Graph;
-use crate::plan::statements::Statements;
 use crate::plan::step_plan::substitute_tables;
-use crate::plan::view_plan::{PROJECTED, ViewPlan};
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Tables, VIEWS_TABLE};
-use maniac_model::source::Value;
 use maniac_model::sql::{Sql, ident, sql};
-use maniac_sink::netting::{Net, NetTable};
-use maniac_sink::{Connection, RowWriter, Target, upsert};
+use maniac_sink::{Connection, RowWriter, Sink, Target};
 
 /// The materialized views of one mirror.
 ///
@@ -40,7 +31,8 @@ pub struct MaterializedViews {
     pub(super) list: Vec<View>,
     pub(super) resolver: Resolver,
     /// The view whose statement is running. It stays set if the statement fails.
-    running: Option<String>,
+    pub(super) running: Option<String>,
+    pub(super) costs: CostModel,
     /// True if `finish` must plan again even though no table was altered.
     pub(super) needs_replan: bool,
 }
@@ -143,15 +135,19 @@ impl MaterializedViews {
     }
 
     /// Returns true if changes of this mirror table are applied to a view incrementally.
-    pub fn has_dependents(&self, table: &str) -> bool {
+    pub(super) fn has_dependents(&self, table: &str) -> bool {
         self.list.iter().any(|view| view.is_incremental_over(table))
     }
 
-    /// Indexes the views that have become large. Call this before a batch's transaction.
-    pub fn add_indexes(&mut self, connection: &Connection) {
+    /// Frees the dead rows of the views, and indexes those that have become large. Call this
+    /// between transactions. A failed attempt is repeated later.
+    pub fn maintain_tables(&mut self, sink: &mut dyn Sink) {
         let steps = self.list.iter_mut().filter(|view| view.state == ViewState::Live).flat_map(|view| &mut view.steps);
         for step in steps.filter(|step| step.backfill.is_none()) {
-            step.index.add_if_due(connection, &step.plan, &step.name);
+            if let Err(error) = step.reclaim(sink) {
+                tracing::warn!(step = step.name, kind = ?error.kind(), "could not compact a materialized view");
+            }
+            step.index.add_if_due(sink.connection(), &step.plan, &step.name);
         }
     }
 
@@ -195,156 +191,9 @@ impl MaterializedViews {
         self.needs_replan = true;
     }
 
-    /// Captures the old rows. Call this before writing `changes`.
-    ///
-    /// # Errors
-    /// Fails if a statement fails.
-    pub fn before_write(&mut self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<()> {
-        let keys = changes.keys(|net| !matches!(net, Net::Insert(_)));
-        if keys.is_empty() || !self.has_dependents(&table.name) {
-            return Ok(());
-        }
-        capture_rows(connection, table, &keys, -1, true)
-    }
-
-    /// Captures the new rows and propagates the delta. Call this after writing `changes`.
-    ///
-    /// # Errors
-    /// Fails if a statement fails.
-    pub fn after_write(&mut self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<()> {
-        if changes.changes.is_empty() || !self.reads(&table.name) {
-            return Ok(());
-        }
-        let has_removed = changes.deleted() > 0;
-        let keys = changes.keys(|net| !matches!(net, Net::Delete));
-        if !keys.is_empty() && self.has_dependents(&table.name) {
-            capture_rows(connection, table, &keys, 1, !has_removed)?;
-        }
-        let remaining = self.apply_small_delta(connection, table, changes, DELTA)?;
-        self.propagate(connection, table, &remaining, has_removed)
-    }
-
-    /// Replaces [`Self::before_write`] and [`Self::after_write`] when the caller has the old and
-    /// the new rows as FROM items. Call this after the write.
-    ///
-    /// # Errors
-    /// Fails if a statement fails.
-    pub fn rows_replaced(
-        &mut self,
-        connection: &Connection,
-        table: &MirrorTable,
-        changes: &NetTable,
-        [old, new]: [&Sql; 2],
-    ) -> Result<()> {
-        let delta = delta_query(old, new);
-        let remaining = self.apply_small_delta(connection, table, changes, &delta)?;
-        if !remaining.is_empty() {
-            connection.session.run(&create_delta(&delta))?;
-        }
-        self.propagate(connection, table, &remaining, changes.deleted() > 0)
-    }
-
-    /// Runs `change`, which writes `keys` in the history of `table`, and propagates its delta.
-    ///
-    /// # Errors
-    /// Fails if `change` or a statement fails.
-    pub fn around_history(
-        &mut self,
-        connection: &Connection,
-        table: &MirrorTable,
-        keys: &[&[Value]],
-        change: impl FnOnce() -> Result<()>,
-    ) -> Result<()> {
-        let dependents = table.history().map_or(Vec::new(), |history| self.dependents(&history.name));
-        let history = (!dependents.is_empty()).then(|| history_of(connection, table)).flatten();
-        let Some(history) = history else { return change() };
-        capture_rows(connection, &history, keys, -1, true)?;
-        change()?;
-        capture_rows(connection, &history, keys, 1, false)?;
-        self.propagate(connection, &history, &dependents, true)
-    }
-
     /// Marks the views that read a changed table or view as stale.
-    fn invalidate_readers(&mut self, table: &str) {
+    pub(super) fn invalidate_readers(&mut self, table: &str) {
         self.list.iter_mut().filter(|view| view.reads(table)).for_each(View::invalidate);
-    }
-
-    /// Marks the views that read `table` as stale, and returns the steps that need its delta.
-    fn dependents(&mut self, table: &str) -> Vec<StepId> {
-        self.invalidate_readers(table);
-        let views = (0..self.list.len()).filter(|view| self.list[*view].is_incremental_over(table));
-        views.flat_map(|view| self.readers_in(view, table)).collect()
-    }
-
-    /// Returns the steps of one view that read a table, a view or a step.
-    fn readers_in(&self, view: usize, name: &str) -> Vec<StepId> {
-        let steps = self.list[view].steps.iter().enumerate();
-        steps.filter(|(_, step)| step.plan.reads(name)).map(|(step, _)| (view, step)).collect()
-    }
-
-    /// Returns true if the delta of a step is needed, by a later step or by another view.
-    fn is_read(&self, (view, step): StepId) -> bool {
-        step + 1 < self.list[view].steps.len() || self.has_dependents(&self.list[view].name)
-    }
-
-    /// Applies a delta by the fast path where possible. Returns the other steps.
-    fn apply_small_delta(
-        &mut self,
-        connection: &Connection,
-        table: &MirrorTable,
-        changes: &NetTable,
-        delta: &Sql,
-    ) -> Result<Vec<StepId>> {
-        let Connection { session, target, .. } = connection;
-        let mut remaining = Vec::new();
-        for id @ (view, step) in self.dependents(&table.name) {
-            let (name, step) = (self.list[view].name.clone(), &self.list[view].steps[step]);
-            if changes.changes.len() > MAX_CHANGED || step.has_changes || self.is_read(id) {
-                remaining.push(id);
-                continue;
-            }
-            self.running = Some(name.clone());
-            let _announced = session.announce(&name);
-            let rows = ViewTable {
-                session,
-                statements: Statements { target, name: &step.name, plan: &step.backfilled_plan() },
-            };
-            let is_added = rows.apply_small_delta(&TableDelta { target, table, delta }, step.index.exists)?;
-            self.running = None;
-            match is_added {
-                true => self.invalidate_readers(&name),
-                false => remaining.push(id),
-            }
-        }
-        Ok(remaining)
-    }
-
-    /// Propagates `DELTA` of a table, a view or a step to the pending deltas of the given steps.
-    fn propagate(
-        &mut self,
-        connection: &Connection,
-        table: &MirrorTable,
-        steps: &[StepId],
-        has_removed: bool,
-    ) -> Result<()> {
-        let Connection { session, target, .. } = connection;
-        for &(view, index) in steps {
-            let View { name, steps, .. } = &mut self.list[view];
-            let step = &mut steps[index];
-            let rows = Statements { target, name: &step.name, plan: &step.backfilled_plan() };
-            let statements = rows.propagate(
-                &TableDelta { target, table, delta: DELTA },
-                &pending_delta(view, index),
-                !step.has_changes,
-            );
-            step.has_changes = true;
-            step.has_removed |= has_removed || step.plan.is_optional(&table.name);
-            let interrupted = self.running.replace(name.clone());
-            let _announced = session.announce(name);
-            statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
-            self.running = interrupted;
-        }
-        Ok(())
     }
 
     /// Updates, rebuilds or stops each view after all tables of a transaction are written.
@@ -394,38 +243,10 @@ impl MaterializedViews {
             self.running = None;
         }
         if changed {
+            self.costs.forget();
             self.write(writer)?;
         }
         Ok(changed)
-    }
-
-    /// Applies the pending deltas of a view's steps in order, and propagates the result of each.
-    fn update(&mut self, writer: &mut dyn RowWriter, view: usize) -> Result<()> {
-        for index in 0..self.list[view].steps.len() {
-            if !self.list[view].steps[index].has_changes {
-                continue;
-            }
-            let _announced = writer.connection().session.announce(&self.list[view].name);
-            let is_read = self.is_read((view, index));
-            let View { name, plan: Some(plan), steps, .. } = &mut self.list[view] else { continue };
-            if !steps[index].update(writer, &pending_delta(view, index), is_read)? {
-                continue;
-            }
-            let (table, readers) = if index + 1 < steps.len() {
-                let table = steps[index].plan.as_table(&steps[index].name);
-                let readers = self.readers_in(view, &table.name);
-                (table, readers)
-            } else {
-                let table = plan.as_table(name);
-                if is_read && !project_delta(writer.connection(), name, plan)? {
-                    continue;
-                }
-                let readers = self.dependents(&table.name);
-                (table, readers)
-            };
-            self.propagate(writer.connection(), &table, &readers, true)?;
-        }
-        Ok(())
     }
 
     /// Returns the version of a view's rows, or `None` if that is the mirror's version.
@@ -443,7 +264,7 @@ impl MaterializedViews {
     }
 
     /// Returns true if the rows of some view may be older than the mirror's version.
-    pub fn has_refreshed_views(&self) -> bool {
+    fn has_refreshed_views(&self) -> bool {
         self.list.iter().any(|view| view.freshness.version.is_some())
     }
 
@@ -542,39 +363,7 @@ impl MaterializedViews {
     }
 }
 
-/// The index of a view, and the index of one of its steps.
-type StepId = (usize, usize);
-
 /// Returns the temporary table that holds the pending delta of a step.
 pub(super) fn pending_delta(view: usize, step: usize) -> Sql {
     sql!("temp.main._maniac_changes_{view}_{step}")
-}
-
-/// Turns `DELTA` of a view's last step into that of the view. Returns false if it is empty.
-fn project_delta(Connection { session, target, .. }: &Connection, name: &str, plan: &ViewPlan) -> Result<bool> {
-    let Some(Graph { projection, .. }) = &plan.graph else { return Ok(true) };
-    session.run(&plan.project_delta(projection))?;
-    let mut affected = None;
-    if projection.key.is_none() {
-        let types = plan.definition.columns.iter().map(|column| column.data_type.clone()).collect();
-        affected = AffectedKeys::find(&**session, PROJECTED, types)?;
-        if affected.is_none() {
-            return Ok(false);
-        }
-    }
-    session.run(&plan.complete_delta(&target.table(name), affected.as_ref())).map(|_| true)
-}
-
-/// Appends the current rows with the given keys to `DELTA`.
-fn capture_rows(
-    connection: &Connection,
-    table: &MirrorTable,
-    keys: &[&[Value]],
-    weight: i32,
-    is_new: bool,
-) -> Result<()> {
-    let Connection { session, target, .. } = connection;
-    upsert::of_keys(session, target, table, keys, |rows| {
-        session.run(&append_delta(&sql!("(SELECT t.* FROM {rows})"), weight, is_new)).map(drop)
-    })
 }

@@ -1,7 +1,9 @@
 //! Tracks the state of a mirror's views, and runs their statements in its transactions.
 
 pub mod backfill;
+mod bloat;
 pub mod catalog;
+mod cost_model;
 pub mod ddl;
 pub mod definitions;
 pub mod explain;
@@ -9,6 +11,7 @@ mod freshness;
 pub mod histories;
 pub mod index;
 pub mod materialized_views;
+mod propagation;
 pub mod refresh;
 pub mod renames;
 pub mod resolver;

@@ -93,7 +93,7 @@ impl ViewTable<'_> {
         } else if !keys.is_empty() && added[0].1.values().sum::<i64>() < 0 {
             // A plain `n = 0` would stop DuckDB from using the index on the key.
             let is_empty = "row(v.n, v.k0) IS NOT DISTINCT FROM row(0, v.k0)";
-            self.session.run(&sql!("DELETE FROM {backing_table} AS v WHERE {is_group} AND {is_empty}"))?;
+            self.delete(&sql!("DELETE FROM {backing_table} AS v WHERE {is_group} AND {is_empty}"))?;
         }
         Ok(())
     }

@@ -3,13 +3,20 @@
 use std::sync::Arc;
 
 use super::backfill::Backfill;
+use super::bloat::Bloat;
 use super::index::Index;
-use super::table::ViewTable;
+use super::table::{Demand, MIN_ROWS, ViewTable, count};
+use crate::plan::affected_keys::AffectedKeys;
 use crate::plan::statements::Statements;
-use crate::plan::step_plan::StepPlan;
+use crate::plan::step_plan::{Class, Shape, StepPlan};
 use maniac_model::error::Result;
-use maniac_model::sql::Sql;
-use maniac_sink::{Connection, RowWriter};
+use maniac_model::sql::{Sql, ident, sql};
+use maniac_sink::{Connection, RowWriter, Sink};
+
+/// The name of a new backing table until it replaces the old one, in the same transaction.
+const REPLACEMENT: &str = "_maniac_replacement";
+/// After a comparison has found that most rows differ, this many updates write without one.
+const SKIPPED_COMPARISONS: u32 = 20;
 
 /// A stored relation that is maintained by one plan. A simple view is its own only step.
 #[derive(Clone, Debug)]
@@ -20,15 +27,35 @@ pub struct Step {
     pub has_changes: bool,
     /// True if the pending delta may remove rows.
     pub has_removed: bool,
+    /// True if the step will be recomputed. Its pending delta is then incomplete or missing.
+    pub is_stale: bool,
     /// The progress of the backfill, while it is incomplete.
     pub backfill: Option<Backfill>,
     pub index: Index,
+    pub bloat: Bloat,
+    pub comparisons_to_skip: u32,
+    /// The number of batches that were applied as deltas.
+    pub incremental_updates: u64,
+    /// The number of batches for which the step was recomputed.
+    pub recomputations: u64,
 }
 
 impl Step {
     pub fn new(name: &str, plan: &Arc<StepPlan>) -> Step {
         let (name, plan) = (name.to_string(), plan.clone());
-        Step { name, plan, has_changes: false, has_removed: false, backfill: None, index: Index::default() }
+        Step {
+            name,
+            plan,
+            has_changes: false,
+            has_removed: false,
+            is_stale: false,
+            backfill: None,
+            index: Index::default(),
+            bloat: Bloat::default(),
+            comparisons_to_skip: 0,
+            incremental_updates: 0,
+            recomputations: 0,
+        }
     }
 
     /// Returns the plan, restricted to the slices that have been backfilled.
@@ -50,18 +77,88 @@ impl Step {
     }
 
     /// Applies the pending delta in `changes`. Returns false if the rows are known to be unchanged.
-    /// With `has_dependents`, leaves the step's own delta in `DELTA`.
-    pub fn update(&mut self, writer: &mut dyn RowWriter, changes: &Sql, has_dependents: bool) -> Result<bool> {
+    /// With `can_replace`, a recomputation makes a new table.
+    pub fn update(
+        &mut self,
+        writer: &mut dyn RowWriter,
+        changes: &Sql,
+        demand: Demand,
+        can_replace: bool,
+    ) -> Result<bool> {
         if !self.has_changes {
             return Ok(false);
         }
         let plan = &self.backfilled_plan();
         writer.choose_view_storage(plan.has_floats())?;
         let Connection { session, target, .. } = writer.connection();
-        let rows = ViewTable { session, statements: Statements { target, name: &self.name, plan } };
-        let changed = rows.update(changes, self.has_removed, has_dependents, self.index.exists)?;
+        let table = ViewTable::new(session, Statements { target, name: &self.name, plan }, demand);
+        let skips_comparison = self.comparisons_to_skip > 0;
+        self.comparisons_to_skip -= u32::from(skips_comparison);
+        table.most_rows_differ.set(skips_comparison);
+        let has_partitions = matches!(plan.shape, Shape::Groups { .. }) && self.backfill.is_none();
+        let is_replaced = can_replace && (self.is_stale || has_partitions && is_worth_replacing(&table, changes)?);
+        let changed = if is_replaced {
+            let rows = table.statements.all_rows();
+            self.replace_table(writer, &rows)?;
+            self.bloat = Bloat::default();
+            true
+        } else {
+            let changed = match self.is_stale {
+                true => table.rewrite(&table.statements.all_rows(), None)?,
+                false => table.update(changes, self.has_removed, self.index.exists)?,
+            };
+            if table.most_rows_differ.get() && !skips_comparison && self.backfill.is_none() {
+                self.comparisons_to_skip = SKIPPED_COMPARISONS;
+            }
+            self.bloat.dead += table.dead_rows.get();
+            changed
+        };
         writer.choose_view_storage(false)?;
-        (self.has_changes, self.has_removed) = (false, false);
+        match is_replaced || self.is_stale || plan.class == Class::Whole {
+            true => self.recomputations += 1,
+            false => self.incremental_updates += 1,
+        }
+        (self.has_changes, self.has_removed, self.is_stale) = (false, false, false);
         Ok(changed)
     }
+
+    /// Copies a bloated native table without its dead rows, in a transaction of its own.
+    pub fn reclaim(&mut self, sink: &mut dyn Sink) -> Result<()> {
+        let Connection { session, target, .. } = sink.connection();
+        let statements = Statements { target, name: &self.name, plan: &self.plan };
+        if target.lake || !self.bloat.is_due(session, || statements.backing_table())? {
+            return Ok(());
+        }
+        let rows = statements.sorted(&sql!("FROM {}", statements.backing_table()));
+        // After a failure, the next attempt waits for as many dead rows again.
+        self.bloat.dead = 0;
+        sink.begin()?;
+        let replaced = self.replace_table(sink, &rows);
+        sink.end(replaced.is_ok()).and(replaced)?;
+        self.index = Index::default();
+        Ok(())
+    }
+
+    /// Replaces the backing table with one that has the result of `rows`, and no index.
+    fn replace_table(&self, writer: &mut dyn RowWriter, rows: &Sql) -> Result<()> {
+        let Connection { session, target, .. } = writer.connection();
+        let (new, name) = (target.table(REPLACEMENT), self.plan.backing_table(&self.name, target));
+        let statements = Statements { target, name: &self.name, plan: &self.plan }.create_table(&new, rows);
+        statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
+        writer.drop_table(&name, true)?;
+        writer.connection().session.run(&sql!("ALTER TABLE {new} RENAME TO {}", ident(&name))).map(drop)
+    }
+}
+
+/// Returns true if computing a new table is cheaper than rewriting the changed partitions.
+fn is_worth_replacing(table: &ViewTable<'_>, changes: &Sql) -> Result<bool> {
+    let ViewTable { session, statements, .. } = table;
+    // Rows that differ are also deleted, and cause compactions.
+    let min_percent = if table.most_rows_differ.get() { 20 } else { 60 };
+    let rows = count(session, &statements.backing_table())?;
+    if rows < MIN_ROWS {
+        return Ok(false);
+    }
+    let Some(groups) = AffectedKeys::find_changed(*session, changes, statements.key_types())? else { return Ok(false) };
+    Ok(count(session, &statements.stored_groups(Some(&groups)))? * 100 > rows * min_percent)
 }

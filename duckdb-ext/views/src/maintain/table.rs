@@ -1,92 +1,210 @@
-//! Runs the statements that apply a delta to the backing table of a view.
+//! Runs the statements that change the backing table of a view.
+
+use std::cell::Cell;
 
 use crate::plan::affected_keys::AffectedKeys;
+use crate::plan::aggregation::{Aggregate, Aggregation};
 use crate::plan::delta::{append_delta, net_change};
-use crate::plan::statements::{LOST_EXTREMES, NET, NET_EXPANDED, Statements};
+use crate::plan::statements::{COMPUTED, LOST_EXTREMES, NET, NET_EXPANDED, Statements};
 use crate::plan::step_plan::Shape;
 use maniac_host::Session;
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, sql};
 use maniac_sink::KeyFilter;
 
-/// A backing table and the session that writes it.
+/// With fewer rows, the number of statements determines the cost of an update.
+pub const MIN_ROWS: u64 = 10_000;
+/// A temporary table with more rows is dropped after use. Others stay until they are replaced.
+const MAX_KEPT_ROWS: u64 = 1_000;
+
+/// What a change of a step must leave in `DELTA` for its readers.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Demand {
+    Nothing,
+    /// At least the rows that differ.
+    Difference,
+    /// All old and all new rows of each changed key.
+    Keys,
+}
+
+/// A backing table and the session that writes it. Its methods return false if the view's rows are
+/// known to be unchanged.
 pub struct ViewTable<'v> {
     pub session: &'v Session,
     pub statements: Statements<'v>,
+    demand: Demand,
+    /// True if most rows of a large recomputation differ. If it is set beforehand, recomputed rows
+    /// are written without a comparison.
+    pub most_rows_differ: Cell<bool>,
+    /// The rows that were deleted or overwritten, and that still occupy space.
+    pub dead_rows: Cell<u64>,
 }
 
-impl ViewTable<'_> {
-    /// Applies the delta in `changes`, and returns false if it turned out to be empty.
-    /// `has_removed` is true if it may remove rows. With `has_dependents`, the view's own delta is
-    /// left in `DELTA`.
-    pub fn update(&self, changes: &Sql, has_removed: bool, has_dependents: bool, has_index: bool) -> Result<bool> {
+impl<'v> ViewTable<'v> {
+    pub fn new(session: &'v Session, statements: Statements<'v>, demand: Demand) -> ViewTable<'v> {
+        ViewTable { session, statements, demand, most_rows_differ: Cell::new(false), dead_rows: Cell::new(0) }
+    }
+
+    /// Applies the delta in `changes`. `has_removed` is true if it may remove rows.
+    pub fn update(&self, changes: &Sql, has_removed: bool, has_index: bool) -> Result<bool> {
         let (session, statements) = (self.session, &self.statements);
-        let run = |list: Vec<Sql>| list.iter().try_for_each(|sql| session.run(sql).map(drop));
         if let Some(top) = statements.top() {
             let Some(is_removed) = session.value(&top.effect(changes))? else { return Ok(false) };
-            let capture = |weight, is_new| {
-                Vec::from_iter(
-                    has_dependents.then(|| append_delta(&statements.target.table(statements.name), weight, is_new)),
-                )
-            };
-            let update = if is_removed == "true" { top.recompute() } else { top.add(changes) };
-            return run([capture(-1, true), update, capture(1, false)].concat()).map(|()| true);
+            return self.rewrite(&if is_removed == "true" { top.recomputed() } else { top.merged(changes) }, None);
         }
-        let changes = match &statements.plan.shape {
-            Shape::Rows if !has_removed && !has_dependents => {
-                return run(vec![statements.insert_rows(changes)]).map(|()| true);
-            }
-            Shape::Rows | Shape::Whole => {
-                run(vec![statements.net(changes)])?;
-                NET
-            }
-            // A row that the batch both added and removed must not become a minimum or maximum.
-            Shape::Aggregation(aggregation) if has_removed && aggregation.has_extremes() => {
-                run(vec![statements.net(changes)])?;
-                NET_EXPANDED
-            }
-            _ => changes,
-        };
-        let Some(affected) = AffectedKeys::find_changed(session, changes, statements.key_types())? else {
-            return Ok(false);
-        };
-        let affected = if statements.target.lake {
-            affected.for_lake(|keys| KeyFilter::of_numbers(session, keys))
-        } else {
-            affected
-        };
-        let output = statements.affected_rows(&affected);
-        run(if has_dependents { vec![append_delta(&output, -1, true)] } else { Vec::new() })?;
         match &statements.plan.shape {
-            Shape::Rows | Shape::Whole => run(vec![statements.delete_rows(&affected), statements.insert_rows(NET)])?,
-            Shape::Groups { .. } | Shape::Top { .. } => run(statements.recompute_groups(&affected))?,
-            Shape::Aggregation(aggregation) => {
-                let lost = match aggregation.lost_extremes(&statements.backing_table(), changes).filter(|_| has_removed)
-                {
-                    Some(lost) => {
-                        run(vec![sql!("CREATE OR REPLACE TEMP TABLE {LOST_EXTREMES} AS {lost}")])?;
-                        AffectedKeys::find(session, LOST_EXTREMES, statements.key_types())?
-                    }
-                    None => None,
-                };
-                let affected = if has_index { affected.by_first_column() } else { affected };
-                statements.target.change(
-                    session,
-                    &aggregation.merge(statements.target, &statements.backing_table(), changes, &affected),
-                )?;
-                run(lost.map_or(Vec::new(), |lost| statements.recompute_groups(&lost)))?;
-                let find_shrunk = || session.query(&statements.shrunk_groups(changes)).map(|rows| !rows.is_empty());
-                let has_shrunk = has_removed && affected.has_shrunk.map_or_else(find_shrunk, Ok)?;
-                for delete_rows in if has_shrunk { statements.delete_empty_groups(&affected) } else { Vec::new() } {
-                    statements.target.change(session, &delete_rows)?;
-                }
+            Shape::Aggregation(aggregation) => self.merge(aggregation, changes, has_removed, has_index),
+            Shape::Groups { .. } => match self.affected(changes, statements.key_types())? {
+                Some(groups) => self.rewrite(&statements.group_rows(&groups), Some(&groups)),
+                None => Ok(false),
+            },
+            _ if !has_removed && self.demand == Demand::Nothing => {
+                Ok(session.run(&statements.insert_rows(changes))? > 0)
             }
+            _ => session.run(&statements.net(changes)).and_then(|_| self.apply_net()),
         }
-        if !has_dependents {
-            return Ok(true);
-        }
-        run(vec![append_delta(&output, 1, false)])?;
-        // A change of a group's state often leaves its row as it is, such as under DISTINCT.
-        Ok(changes == NET || session.value(&net_change())?.is_some())
     }
+
+    /// Makes the query `rows` the content of `groups`, or of the whole table. It writes only the
+    /// rows that differ, unless most of them do.
+    pub fn rewrite(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> Result<bool> {
+        let (session, statements) = (self.session, &self.statements);
+        let replace = |rows: &Sql| {
+            let all = || statements.target.table(statements.name);
+            let output = groups.map_or_else(all, |groups| statements.affected_rows(groups, &statements.plan.keys()));
+            self.capturing(&output, || self.replace_groups(rows, groups))
+        };
+        if self.most_rows_differ.get() {
+            return replace(rows).map(|()| true);
+        }
+        statements.difference(rows, groups).iter().try_for_each(|sql| session.run(sql).map(drop))?;
+        let computed = count(session, COMPUTED)?;
+        let [different, removed_copies] =
+            numbers(session, &sql!("SELECT count(*)::VARCHAR, greatest(-min(w), 0)::VARCHAR FROM {NET}"))?;
+        if different > computed {
+            self.most_rows_differ.set(computed >= MIN_ROWS);
+            replace(&sql!("FROM {COMPUTED}"))?;
+        } else if different > 0 && (removed_copies > 1 || self.needs_capture() || statements.target.lake) {
+            self.apply_net()?;
+        } else if different > 0 {
+            self.write_net((removed_copies > 0).then(|| statements.delete_places()))?;
+        }
+        if computed.max(different) > MAX_KEPT_ROWS {
+            [COMPUTED, NET].iter().try_for_each(|table| session.run(&sql!("DROP TABLE {table}")).map(drop))?;
+        }
+        Ok(different > 0)
+    }
+
+    /// Runs a DELETE, and counts its rows as dead.
+    pub fn delete(&self, statement: &Sql) -> Result<()> {
+        self.session.run(statement).map(|rows| self.add_dead(rows))
+    }
+
+    fn add_dead(&self, rows: u64) {
+        self.dead_rows.set(self.dead_rows.get() + rows);
+    }
+
+    fn replace_groups(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> Result<()> {
+        self.delete(&sql!("DELETE FROM {}", self.statements.stored_groups(groups)))?;
+        self.session.run(&sql!("INSERT INTO {} {rows}", self.statements.backing_table())).map(drop)
+    }
+
+    /// Deletes and inserts the stored rows in `NET`.
+    fn apply_net(&self) -> Result<bool> {
+        let (statements, columns) = (&self.statements, &self.statements.plan.columns);
+        let (positions, types): (Vec<usize>, Vec<Sql>) = match &statements.plan.shape {
+            Shape::Aggregation(aggregation) => (aggregation.positions.clone(), aggregation.keys.clone()),
+            _ => columns.iter().map(|column| column.data_type.clone()).enumerate().unzip(),
+        };
+        let Some(affected) = self.affected(NET, types)? else { return Ok(false) };
+        let write = || self.write_net(affected.may_remove.then(|| statements.delete_rows(&affected)));
+        match self.needs_capture() {
+            true => self.capturing(&statements.affected_rows(&affected, &positions), write)?,
+            false => write()?,
+        }
+        Ok(true)
+    }
+
+    fn write_net(&self, deletion: Option<Sql>) -> Result<()> {
+        deletion.iter().try_for_each(|statement| self.delete(statement))?;
+        self.session.run(&self.statements.insert_rows(NET))?;
+        if self.demand != Demand::Nothing && !self.needs_capture() {
+            self.session.run(&self.statements.net_delta())?;
+        }
+        Ok(())
+    }
+
+    /// Returns true if the readers need a delta that cannot be derived from `NET`.
+    fn needs_capture(&self) -> bool {
+        let has_state = matches!(self.statements.plan.shape, Shape::Aggregation(_));
+        self.demand == Demand::Keys || self.demand == Demand::Difference && has_state
+    }
+
+    /// Adds the delta to the state of each group.
+    fn merge(&self, aggregation: &Aggregation, changes: &Sql, has_removed: bool, has_index: bool) -> Result<bool> {
+        let (session, statements, target) = (self.session, &self.statements, self.statements.target);
+        // A row that the batch both added and removed must not become a minimum or maximum.
+        let changes = match has_removed && aggregation.has_extremes() {
+            true => session.run(&statements.net(changes)).map(|_| NET_EXPANDED)?,
+            false => changes,
+        };
+        let Some(affected) = self.affected(changes, statements.key_types())? else { return Ok(false) };
+        let has_removed = has_removed && affected.may_remove;
+        self.capturing(&statements.affected_rows(&affected, &aggregation.positions), || {
+            let table = statements.backing_table();
+            let lost = match aggregation.lost_extremes(&table, changes).filter(|_| has_removed) {
+                Some(lost) => {
+                    session.run(&sql!("CREATE OR REPLACE TEMP TABLE {LOST_EXTREMES} AS {lost}"))?;
+                    AffectedKeys::find(session, LOST_EXTREMES, statements.key_types())?
+                }
+                None => None,
+            };
+            let affected = if has_index { affected.by_first_column() } else { affected };
+            let merged = target.change(session, &aggregation.merge(target, &table, changes, &affected))?;
+            // A minimum or maximum may be a text or a list, which is not overwritten in place.
+            if aggregation.parts.iter().any(Aggregate::is_extreme) {
+                self.add_dead(merged);
+            }
+            if let Some(lost) = lost {
+                self.replace_groups(&statements.group_rows(&lost), Some(&lost))?;
+            }
+            let find_shrunk = || session.query(&statements.shrunk_groups(changes)).map(|rows| !rows.is_empty());
+            let has_shrunk = has_removed && affected.has_shrunk.map_or_else(find_shrunk, Ok)?;
+            for delete_rows in if has_shrunk { statements.delete_empty_groups(&affected) } else { Vec::new() } {
+                self.add_dead(target.change(session, &delete_rows)?);
+            }
+            Ok(())
+        })?;
+        // A change of a group's state often leaves its row as it is, such as under DISTINCT.
+        Ok(self.demand == Demand::Nothing || session.value(&net_change())?.is_some())
+    }
+
+    fn affected(&self, changes: &Sql, types: Vec<Sql>) -> Result<Option<AffectedKeys>> {
+        let affected = AffectedKeys::find_changed(self.session, changes, types)?;
+        Ok(match self.statements.target.lake {
+            true => affected.map(|affected| affected.for_lake(|keys| KeyFilter::of_numbers(self.session, keys))),
+            false => affected,
+        })
+    }
+
+    /// Runs `change`. For dependents, it captures the FROM item `output` before and after.
+    fn capturing(&self, output: &Sql, change: impl FnOnce() -> Result<()>) -> Result<()> {
+        if self.demand == Demand::Nothing {
+            return change();
+        }
+        self.session.run(&append_delta(output, -1, true))?;
+        change()?;
+        self.session.run(&append_delta(output, 1, false)).map(drop)
+    }
+}
+
+/// Counts the rows of a FROM item, which may have a WHERE clause.
+pub fn count(session: &Session, rows: &Sql) -> Result<u64> {
+    numbers(session, &sql!("SELECT count(*)::VARCHAR FROM {rows}")).map(|[count]| count)
+}
+
+/// Runs a query for one row of counts, which are texts. NULL is 0.
+pub fn numbers<const N: usize>(session: &Session, query: &Sql) -> Result<[u64; N]> {
+    let row = session.query(query)?.concat();
+    Ok(std::array::from_fn(|index| row[index].as_ref().and_then(|count| count.parse().ok()).unwrap_or(0)))
 }

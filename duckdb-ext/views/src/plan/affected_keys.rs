@@ -48,12 +48,21 @@ pub struct AffectedKeys {
     filter: Option<KeyFilter>,
     /// Whether some key has a negative net weight, if known.
     pub has_shrunk: Option<bool>,
+    /// False if no row has a negative weight.
+    pub may_remove: bool,
 }
 
 impl AffectedKeys {
     /// Returns keys that are matched by a join with `relation`, without reading them.
     pub fn by_join(relation: &Sql, types: Vec<Sql>) -> AffectedKeys {
-        AffectedKeys { relation: relation.clone(), types, lists: None, filter: None, has_shrunk: None }
+        AffectedKeys {
+            relation: relation.clone(),
+            types,
+            lists: None,
+            filter: None,
+            has_shrunk: None,
+            may_remove: true,
+        }
     }
 
     /// Reads the keys. Returns `None` if the relation is empty.
@@ -63,7 +72,7 @@ impl AffectedKeys {
         Ok(AffectedKeys::of(relation, types, &rows))
     }
 
-    /// Like `find`, for weighted rows. Also sets `has_shrunk` if there are few rows.
+    /// Like `find`, for weighted rows. Also sets `has_shrunk` and `may_remove` if there are few rows.
     pub fn find_changed(executor: &dyn Executor, relation: &Sql, types: Vec<Sql>) -> Result<Option<AffectedKeys>> {
         let rows = executor.query(&sql!(
             "SELECT {}, w::VARCHAR FROM {relation} LIMIT {}",
@@ -78,7 +87,8 @@ impl AffectedKeys {
             *grown.entry(keys).or_default() += weight.as_ref().and_then(|weight| weight.parse().ok()).unwrap_or(0);
         }
         let has_shrunk = Some(grown.values().any(|grown| *grown < 0));
-        Ok(AffectedKeys::of(relation, types, &rows).map(|affected| AffectedKeys { has_shrunk, ..affected }))
+        let may_remove = rows.iter().filter_map(|row| row.last()?.as_ref()).any(|weight| weight.starts_with('-'));
+        Ok(AffectedKeys::of(relation, types, &rows).map(|affected| AffectedKeys { has_shrunk, may_remove, ..affected }))
     }
 
     fn of(relation: &Sql, types: Vec<Sql>, rows: &[TextRow]) -> Option<AffectedKeys> {

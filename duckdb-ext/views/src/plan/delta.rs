@@ -8,7 +8,7 @@
 //! is the new join minus the old join, restricted to the join keys in the delta.
 
 use super::affected_keys::all;
-use super::step_plan::JoinedRows;
+use super::step_plan::{JoinedRows, StepPlan};
 use crate::parse::source::OuterJoin;
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
@@ -35,7 +35,19 @@ impl TableDelta<'_> {
     }
 
     fn columns(&self) -> Sql {
-        self.table.output_columns().iter().map(|(name, _)| ident(name)).joined(", ")
+        self.columns_where(|_| true).iter().joined(", ")
+    }
+
+    fn columns_where(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Sql> {
+        self.table.output_columns().iter().filter(|(name, _)| is_wanted(name)).map(|(name, _)| ident(name)).collect()
+    }
+
+    /// Returns the delta without the updates that leave the columns of `plan` as they are. The
+    /// table's key must be unique.
+    pub fn relevant_to(&self, plan: &StepPlan) -> Sql {
+        let keys = self.table.key_columns().map(|column| ident(&column.name));
+        let compared = keys.chain(self.columns_where(|name| plan.reads_column(&self.table.name, name))).joined(", ");
+        sql!("(SELECT * FROM {} QUALIFY sum({WEIGHT}) OVER (PARTITION BY {compared}) <> 0)", self.delta)
     }
 
     /// Returns the condition that the row with the alias `row` is not in the delta.
@@ -95,7 +107,7 @@ impl TableDelta<'_> {
             let rows = match &joined.sources[position].outer_join {
                 None => self.query(joined, position),
                 Some(outer_join) => {
-                    statements.push(self.collect_neighbors(outer_join, &alias));
+                    statements.push(self.collect_neighbors(joined, outer_join, &alias));
                     let outer = ident(&joined.sources[outer_join.outer].alias);
                     let join_keys = self.join_keys(outer_join, &alias);
                     // Filtering the right side of another LEFT JOIN would produce false NULL rows,
@@ -128,18 +140,21 @@ impl TableDelta<'_> {
         statements
     }
 
-    /// Returns the statement that fills `NEIGHBORS`. Unchanged rows have weight 0.
-    fn collect_neighbors(&self, outer_join: &OuterJoin, alias: &Sql) -> Sql {
-        let columns = self.columns();
-        let own = self.table.output_columns().into_iter().map(|(name, _)| sql!("{alias}.{}", ident(name)));
+    /// Returns the statement that fills `NEIGHBORS`. Unchanged rows have weight 0. They only decide
+    /// whether an outer row has a match, so one stands for all that match the same rows.
+    fn collect_neighbors(&self, joined: &JoinedRows, outer_join: &OuterJoin, alias: &Sql) -> Sql {
+        let (table, qualified) = (&self.table.name, |name: &Sql| sql!("{alias}.{name}"));
+        let read = self.columns_where(|name| joined.reads_column(table, name));
+        let compared = self.columns_where(|name| joined.matches_by(table, name)).iter().map(qualified).joined(", ");
+        let (columns, own) = (read.iter().joined(", "), read.iter().map(qualified));
         let same = outer_join
             .keys
             .iter()
             .enumerate()
             .map(|(index, (_, inner))| sql!("({inner}) {} _maniac_l.l{index}", outer_join.operator));
         sql!(
-            "CREATE OR REPLACE TEMP TABLE {NEIGHBORS} AS SELECT {}, 0 AS {WEIGHT} FROM {} AS {alias} SEMI JOIN {} ON {} WHERE {} \
-             UNION ALL SELECT {columns}, {WEIGHT} FROM {}",
+            "CREATE OR REPLACE TEMP TABLE {NEIGHBORS} AS SELECT DISTINCT ON ({compared}) {}, 0 AS {WEIGHT} \
+             FROM {} AS {alias} SEMI JOIN {} ON {} WHERE {} UNION ALL SELECT {columns}, {WEIGHT} FROM {}",
             own.joined(", "),
             self.name(),
             self.join_keys(outer_join, alias),

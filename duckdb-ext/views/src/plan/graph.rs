@@ -51,9 +51,14 @@ impl Graph {
     /// Returns the highest cost of a step, and a description that names such a step.
     pub fn summary(&self) -> (Cost, String) {
         let count = if self.steps.len() == 1 { "1 step".to_string() } else { format!("{} steps", self.steps.len()) };
-        match self.steps.iter().position(|step| step.plan.cost == Cost::Data) {
-            Some(index) => (Cost::Data, format!("it has {count}, and the cost of step {} follows the data", index + 1)),
-            None => (Cost::Change, format!("it has {count}, whose cost follows the change")),
-        }
+        let cost = self.steps.iter().map(|step| step.plan.cost).max().unwrap_or(Cost::Change);
+        let quantity = match cost {
+            Cost::Change => return (cost, format!("it has {count}, whose cost follows the change")),
+            Cost::Matches => "the matches of a join",
+            Cost::Group => "the size of a group",
+            Cost::Data => "the data",
+        };
+        let step = self.steps.iter().take_while(|step| step.plan.cost != cost).count() + 1;
+        (cost, format!("it has {count}, and the cost of step {step} follows {quantity}"))
     }
 }

@@ -12,6 +12,7 @@ pub mod delta;
 pub mod float_sum;
 pub mod graph;
 pub mod planner;
+mod read_columns;
 pub mod split;
 pub mod statements;
 pub mod step_plan;

@@ -91,7 +91,13 @@ impl Planner<'_> {
             _ => None,
         };
         reason.extend(scan);
-        let cost = if scan.is_some() || class == Class::Whole { Cost::Data } else { Cost::Change };
+        let cost = match &shape {
+            _ if scan.is_some() || class == Class::Whole => Cost::Data,
+            Shape::Groups { .. } => Cost::Group,
+            Shape::Aggregation(groups) if groups.parts.iter().any(Aggregate::is_extreme) => Cost::Group,
+            _ if joined.iter().any(|joined| joined.sources.len() > 1) => Cost::Matches,
+            _ => Cost::Change,
+        };
         Ok(StepPlan { class, cost, reason, joined, shape, ..whole })
     }
 

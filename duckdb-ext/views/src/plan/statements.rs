@@ -2,7 +2,7 @@
 
 use super::affected_keys::{AffectedKeys, same};
 use super::column::{Column, stored_type};
-use super::delta::TableDelta;
+use super::delta::{TableDelta, WEIGHT, create_delta};
 use super::step_plan::{Class, JoinedRows, Shape, StepPlan, substitute_tables};
 use super::top::Top;
 use maniac_model::sql::{Joined, Sql, ident, sql};
@@ -14,6 +14,8 @@ const REMOVED: &str = "(SELECT * FROM temp.main._maniac_net WHERE w < 0)";
 /// `NET`, expanded into rows of weight 1 or -1.
 pub const NET_EXPANDED: &Sql =
     &Sql::new("(SELECT * REPLACE (sign(w) AS w) FROM (SELECT *, unnest(range(abs(w))) FROM temp.main._maniac_net))");
+/// The recomputed rows of some groups or of a whole step.
+pub const COMPUTED: &Sql = &Sql::new("temp.main._maniac_computed");
 /// The groups that have lost their minimum or maximum.
 pub const LOST_EXTREMES: &Sql = &Sql::new("temp.main._maniac_lost");
 
@@ -31,46 +33,49 @@ impl Statements<'_> {
 
     /// Returns the statements that create and fill the view.
     pub fn creation(&self) -> Vec<Sql> {
-        let (target, plan) = (self.target, self.plan);
-        let (query, keys) = match &plan.shape {
-            Shape::Aggregation(aggregation) => {
-                (aggregation.totals(target, &sql!("({})", plan.rows(target))), aggregation.key_names())
-            }
-            Shape::Rows | Shape::Groups { .. } | Shape::Top { .. } | Shape::Whole => {
-                let columns = plan.columns.iter().map(|Column { name, data_type }| {
-                    match (ident(name), stored_type(target, data_type)) {
-                        (name, stored) if stored == data_type => name,
-                        (name, stored) => sql!("CAST({name} AS {stored}) AS {name}"),
-                    }
-                });
-                let listed = columns.joined(", ");
-                let keys = match &plan.shape {
-                    Shape::Groups { keys, .. } => keys.iter().map(|index| ident(&plan.columns[*index].name)).collect(),
-                    _ => Vec::new(),
-                };
-                (sql!("SELECT {listed} FROM ({})", plan.query(target)), keys)
-            }
+        let mut statements = match self.plan.class {
+            Class::Query => Vec::new(),
+            _ => self.create_table(&self.backing_table(), &self.sorted(&self.all_rows())),
         };
-        // Sorting by key lets later updates skip row groups.
-        let order = if keys.is_empty() { Sql::default() } else { sql!(" ORDER BY {}", keys.iter().joined(", ")) };
-        let backing_table = self.backing_table();
-        let mut statements = match &plan.shape {
-            _ if plan.class == Class::Query => Vec::new(),
-            Shape::Aggregation(aggregation) if !target.lake => vec![
-                sql!("CREATE TABLE {backing_table} ({})", aggregation.definition(target)),
-                sql!("INSERT INTO {backing_table} {query}{order}"),
-            ],
-            // A lake must keep its schema cached during a DDL statement, so that statement is short.
-            _ if target.lake => vec![
-                sql!("CREATE TABLE {backing_table} AS FROM ({query}) LIMIT 0"),
-                sql!("INSERT INTO {backing_table} {query}{order}"),
-            ],
-            _ => vec![sql!("CREATE TABLE {backing_table} AS {query}{order}")],
-        };
-        if let Some(output) = plan.output(self.name, target) {
-            statements.push(sql!("CREATE VIEW {} AS {output}", target.table(self.name)));
+        if let Some(output) = self.plan.output(self.name, self.target) {
+            statements.push(sql!("CREATE VIEW {} AS {output}", self.target.table(self.name)));
         }
         statements
+    }
+
+    /// Returns the query that computes all stored rows from the step's inputs.
+    pub fn all_rows(&self) -> Sql {
+        let (target, plan) = (self.target, self.plan);
+        if let Shape::Aggregation(aggregation) = &plan.shape {
+            return aggregation.totals(target, &sql!("({})", plan.rows(target)));
+        }
+        let columns =
+            plan.columns.iter().map(|Column { name, data_type }| match (ident(name), stored_type(target, data_type)) {
+                (name, stored) if stored == data_type => name,
+                (name, stored) => sql!("CAST({name} AS {stored}) AS {name}"),
+            });
+        sql!("SELECT {} FROM ({})", columns.joined(", "), plan.query(target))
+    }
+
+    /// Sorts a query for stored rows by their groups, which lets later updates skip row groups.
+    pub fn sorted(&self, query: &Sql) -> Sql {
+        match (&self.plan.shape, self.own_keys()) {
+            (Shape::Aggregation(_) | Shape::Groups { .. }, keys) if !keys.is_empty() => {
+                sql!("{query} ORDER BY {}", keys.iter().joined(", "))
+            }
+            _ => query.clone(),
+        }
+    }
+
+    /// Returns the statements that create a backing table with the rows of `query`.
+    pub fn create_table(&self, table: &Sql, query: &Sql) -> Vec<Sql> {
+        let create = match &self.plan.shape {
+            // A lake must keep its schema cached during a DDL statement, so that statement is short.
+            _ if self.target.lake => sql!("CREATE TABLE {table} AS FROM ({query}) LIMIT 0"),
+            Shape::Aggregation(aggregation) => sql!("CREATE TABLE {table} ({})", aggregation.definition(self.target)),
+            _ => return vec![sql!("CREATE TABLE {table} AS {query}")],
+        };
+        vec![create, sql!("INSERT INTO {table} {query}")]
     }
 
     /// Returns the statements that propagate a table's delta into `changes`. With `is_new`, they
@@ -92,15 +97,16 @@ impl Statements<'_> {
             target: self.target,
             name: self.name,
             plan: self.plan,
-            columns: self.joined_columns("").iter().joined(", "),
+            columns: self.joined_columns(),
             order,
             count: *count,
         })
     }
 
-    /// Returns a FROM item with a WHERE clause for the affected rows of the view.
-    pub fn affected_rows(&self, affected: &AffectedKeys) -> Sql {
-        let keys = self.plan.keys().into_iter().map(|position| sql!("v.{}", ident(&self.plan.columns[position].name)));
+    /// Returns a FROM item with a WHERE clause for the affected rows of the view. `positions` are
+    /// the indexes of the keys among its columns.
+    pub fn affected_rows(&self, affected: &AffectedKeys, positions: &[usize]) -> Sql {
+        let keys = positions.iter().map(|position| sql!("v.{}", ident(&self.plan.columns[*position].name)));
         sql!("{} AS v WHERE {}", self.target.table(self.name), affected.condition(&keys.collect::<Vec<_>>()))
     }
 
@@ -110,15 +116,23 @@ impl Statements<'_> {
         match &self.plan.shape {
             Shape::Whole => Vec::new(),
             Shape::Rows => vec![self.net(changes), self.delete_rows(&affected(NET)), self.insert_rows(NET)],
-            Shape::Groups { .. } => self.recompute_groups(&affected(changes)),
-            Shape::Top { .. } => {
-                self.top().map_or(Vec::new(), |top| [vec![top.effect(changes)], top.add(changes)].concat())
+            Shape::Groups { .. } => {
+                self.explain_rewrite(&self.group_rows(&affected(changes)), Some(&affected(changes)))
             }
+            Shape::Top { .. } => self.top().map_or(Vec::new(), |top| {
+                [vec![top.effect(changes)], self.explain_rewrite(&top.merged(changes), None)].concat()
+            }),
             Shape::Aggregation(aggregation) => {
                 let merge = aggregation.merge(self.target, &self.backing_table(), changes, &affected(changes));
                 std::iter::once(merge).chain(self.delete_empty_groups(&affected(changes))).collect()
             }
         }
+    }
+
+    /// Returns the statements that make `rows` the content of `groups`, for display.
+    pub fn explain_rewrite(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> Vec<Sql> {
+        let writes = [self.delete_places(), self.insert_rows(NET)];
+        [self.difference(rows, groups), writes].concat()
     }
 
     /// Returns the types of the leading joined columns, which identify rows of the view.
@@ -137,10 +151,21 @@ impl Statements<'_> {
         }
     }
 
-    /// Returns the statements that recompute the affected groups.
-    pub fn recompute_groups(&self, affected: &AffectedKeys) -> Vec<Sql> {
+    /// Returns the names of all columns of the backing table.
+    fn own_columns(&self) -> Vec<Sql> {
+        match &self.plan.shape {
+            Shape::Aggregation(aggregation) => {
+                let state = aggregation.accumulators(self.target).into_iter().map(|state| state.name);
+                aggregation.key_names().into_iter().chain(state).collect()
+            }
+            _ => self.plan.columns.iter().map(|column| ident(&column.name)).collect(),
+        }
+    }
+
+    /// Returns the query that computes the stored rows of the affected groups.
+    pub fn group_rows(&self, affected: &AffectedKeys) -> Sql {
         let condition = |joined: &JoinedRows| affected.condition(&joined.row[..self.own_keys().len()]);
-        let rows = match (&self.plan.shape, self.plan.joined.as_slice()) {
+        match (&self.plan.shape, self.plan.joined.as_slice()) {
             (Shape::Groups { columns, clauses, .. }, [joined]) => {
                 let current = |index: usize| self.target.table(&joined.sources[index].table);
                 sql!("{}{clauses}", joined.select(&columns.iter().joined(", "), &current, Some(&condition(joined))))
@@ -149,15 +174,45 @@ impl Statements<'_> {
                 let rows = parts.iter().map(|joined| joined.rows(self.target, Some(&condition(joined))));
                 aggregation.totals(self.target, &sql!("({})", rows.joined(" UNION ALL ")))
             }
-            _ => return Vec::new(),
-        };
-        let backing_table = self.backing_table();
+            _ => unreachable!("only an aggregation or a single grouped join has groups"),
+        }
+    }
+
+    /// Returns a FROM item with a WHERE clause for the stored rows of `groups`, or for all rows.
+    pub fn stored_groups(&self, groups: Option<&AffectedKeys>) -> Sql {
         // The names are qualified because the delta may have columns of the same names.
         let own: Vec<Sql> = self.own_keys().iter().map(|name| sql!("v.{name}")).collect();
-        vec![
-            sql!("DELETE FROM {backing_table} AS v WHERE {}", affected.condition(&own)),
-            sql!("INSERT INTO {backing_table} {rows}"),
+        let condition = groups.map_or(Sql::new("true"), |groups| groups.condition(&own));
+        sql!("{} AS v WHERE {condition}", self.backing_table())
+    }
+
+    /// Returns the statements that store `rows` in `COMPUTED`, and in `NET` their difference from
+    /// the stored rows of `groups`. Its column `place` is the rowid of one stored copy.
+    pub fn difference(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> [Sql; 2] {
+        let columns = numbered("", self.own_columns().len()).iter().joined(", ");
+        [
+            sql!("CREATE OR REPLACE TEMP TABLE {COMPUTED} AS FROM ({rows}) AS computed({columns})"),
+            sql!(
+                "CREATE OR REPLACE TEMP TABLE {NET} AS SELECT {columns}, CAST(sum(w) AS BIGINT) AS w, max(place) AS place \
+                 FROM (SELECT *, 1 AS w, NULL::BIGINT AS place FROM {COMPUTED} UNION ALL SELECT *, -1, v.rowid FROM {}) \
+                 GROUP BY ALL HAVING sum(w) <> 0",
+                self.stored_groups(groups)
+            ),
         ]
+    }
+
+    /// Returns the statement that deletes one copy of each row that a difference removes.
+    pub fn delete_places(&self) -> Sql {
+        sql!("DELETE FROM {} WHERE rowid IN (SELECT place FROM {REMOVED})", self.backing_table())
+    }
+
+    /// Returns the statement that creates `DELTA` from `NET`, which must have the view's columns.
+    pub fn net_delta(&self) -> Sql {
+        let column = |(index, Column { name, data_type }): (usize, &Column)| {
+            sql!("CAST(r{index} AS {data_type}) AS {}", ident(name))
+        };
+        let columns = self.plan.columns.iter().enumerate().map(column).joined(", ");
+        create_delta(&sql!("(SELECT {columns}, CAST(w AS INTEGER) AS {WEIGHT} FROM {NET_EXPANDED})"))
     }
 
     /// Returns a query that has a row if some group has lost rows. Checking first is worthwhile,
@@ -175,24 +230,24 @@ impl Statements<'_> {
         if keys.is_empty() { Vec::new() } else { vec![delete_rows] }
     }
 
-    fn joined_columns(&self, row: &'static str) -> Vec<Sql> {
+    fn joined_columns(&self) -> Sql {
         let columns = self.plan.joined.first().map_or(self.plan.columns.len(), |joined| joined.row.len());
-        (0..columns).map(|index| sql!("{row}r{index}")).collect()
+        numbered("", columns).iter().joined(", ")
     }
 
-    /// Returns the statement that creates `NET`.
+    /// Returns the statement that creates `NET` from a pending delta.
     pub fn net(&self, changes: &Sql) -> Sql {
         sql!(
             "CREATE OR REPLACE TEMP TABLE {NET} AS SELECT {}, CAST(sum(w) AS BIGINT) AS w FROM {changes} \
              GROUP BY ALL HAVING sum(w) <> 0",
-            self.joined_columns("").iter().joined(", ")
+            self.joined_columns()
         )
     }
 
     /// Returns the statement that deletes one copy of a row per unit of negative weight.
     pub fn delete_rows(&self, affected: &AffectedKeys) -> Sql {
-        let own: Vec<Sql> = self.own_keys().iter().map(|name| sql!("v.{name}")).collect();
-        let net = self.joined_columns("d.");
+        let own: Vec<Sql> = self.own_columns().iter().map(|name| sql!("v.{name}")).collect();
+        let net = numbered("d.", own.len());
         let backing_table = self.backing_table();
         sql!(
             "DELETE FROM {backing_table} WHERE rowid IN (SELECT place FROM (SELECT v.rowid AS place, d.w, \
@@ -209,9 +264,13 @@ impl Statements<'_> {
         sql!(
             "INSERT INTO {} SELECT {} FROM (SELECT *, unnest(range(w)) FROM {rows} WHERE w > 0)",
             self.backing_table(),
-            self.joined_columns("").iter().joined(", ")
+            numbered("", self.own_columns().len()).iter().joined(", ")
         )
     }
+}
+
+fn numbered(row: &'static str, columns: usize) -> Vec<Sql> {
+    (0..columns).map(|index| sql!("{row}r{index}")).collect()
 }
 
 /// Aggregates whose result does not depend on row order, except for floating-point values.

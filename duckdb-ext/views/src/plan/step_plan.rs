@@ -54,10 +54,14 @@ impl Class {
 }
 
 /// The quantity that the cost of maintenance grows with.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cost {
-    /// The changed rows, and the rows that share a join key, a group or a partition with them.
+    /// The changed rows.
     Change,
+    /// The rows that a join matches with the changed rows.
+    Matches,
+    /// All rows of the groups or partitions that have changed rows.
+    Group,
     /// All rows of an input.
     Data,
 }
@@ -66,6 +70,8 @@ impl Cost {
     pub fn name(self) -> &'static str {
         match self {
             Cost::Change => "change",
+            Cost::Matches => "matches",
+            Cost::Group => "group",
             Cost::Data => "data",
         }
     }
@@ -172,6 +178,11 @@ impl StepPlan {
         self.joined.iter().any(|joined| joined.is_optional(table))
     }
 
+    /// Returns true if the step reads the unchanged rows of a table beside its delta.
+    pub fn reads_around_delta(&self, table: &str) -> bool {
+        self.is_optional(table) || self.reads.iter().filter(|read| *read == table).count() > 1
+    }
+
     /// Returns a query for all current joined rows.
     pub fn rows(&self, target: &Target) -> Sql {
         self.joined.iter().map(|joined| joined.rows(target, None)).joined(" UNION ALL ")
@@ -184,7 +195,7 @@ impl StepPlan {
             source: String::new(),
             name: name.to_string(),
             columns: self.columns.iter().map(column).collect(),
-            key: self.keys(),
+            key: self.delta_keys(),
             key_is_rowid: false,
             projection: None,
         }
@@ -217,6 +228,11 @@ impl StepPlan {
             Shape::Groups { keys, .. } => keys.clone(),
             Shape::Aggregation(aggregation) => aggregation.positions.clone(),
         }
+    }
+
+    /// Returns the key of the step's delta, which has all old and all new rows of each changed key.
+    pub fn delta_keys(&self) -> Vec<usize> {
+        if self.is_aggregated() { self.keys() } else { (0..self.columns.len()).collect() }
     }
 
     /// Returns the reason why the target cannot store one of the column types, if any.

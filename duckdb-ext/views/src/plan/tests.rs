@@ -27,11 +27,10 @@ fn other_aggregates_recompute_their_groups() {
     let plan = fixture.plan("SELECT median(weight) AS middle, region FROM orders GROUP BY ALL");
     assert_eq!((plan.class, plan.keys()), (Class::Groups, vec![1]));
     let update = Statements { target: &target(false), name: "v", plan: &plan }.explain_update(&Sql::new("changes"));
-    assert_eq!(
-        update[0],
-        "DELETE FROM \"db\".\"shop\".\"v\" AS v WHERE EXISTS (SELECT 1 FROM (SELECT 1 AS _maniac_one, \
+    assert!(update[1].contains(
+        "v.rowid FROM \"db\".\"shop\".\"v\" AS v WHERE EXISTS (SELECT 1 FROM (SELECT 1 AS _maniac_one, \
          r0 AS _maniac_r0 FROM changes) WHERE _maniac_r0 IS NOT DISTINCT FROM v.\"region\")"
-    );
+    ));
     let class = |mode| fixture.try_plan("SELECT median(weight) FROM orders", mode).unwrap().definition.class;
     assert_eq!([Mode::Incremental, Mode::MayRefresh].map(class), [Class::Composed, Class::Whole]);
 }

@@ -37,26 +37,17 @@ impl Top<'_> {
         )
     }
 
-    /// Returns the statements that merge the added rows into the result.
-    pub fn add(&self, changes: &Sql) -> Vec<Sql> {
-        self.replace(&sql!("SELECT *, unnest(range(greatest(w, 1))) FROM {} WHERE w >= 0", self.candidates(changes)))
+    /// Returns a query that merges the added rows with the result.
+    pub fn merged(&self, changes: &Sql) -> Sql {
+        self.first(&sql!("SELECT *, unnest(range(greatest(w, 1))) FROM {} WHERE w >= 0", self.candidates(changes)))
     }
 
-    /// Returns the statements that recompute the result from the step's inputs.
-    pub fn recompute(&self) -> Vec<Sql> {
-        self.replace(&self.plan.rows(self.target))
+    /// Returns a query that computes the result from the step's inputs.
+    pub fn recomputed(&self) -> Sql {
+        self.first(&self.plan.rows(self.target))
     }
 
-    fn replace(&self, rows: &Sql) -> Vec<Sql> {
-        const FIRST: &str = "temp.main._maniac_first";
-        let (Top { columns, order, count, .. }, table) =
-            (self, self.target.table(&self.plan.backing_table(self.name, self.target)));
-        vec![
-            sql!(
-                "CREATE OR REPLACE TEMP TABLE {FIRST} AS SELECT {columns} FROM ({rows}) ORDER BY {order} LIMIT {count}"
-            ),
-            sql!("DELETE FROM {table}"),
-            sql!("INSERT INTO {table} FROM {FIRST}"),
-        ]
+    fn first(&self, rows: &Sql) -> Sql {
+        sql!("SELECT {} FROM ({rows}) ORDER BY {} LIMIT {}", self.columns, self.order, self.count)
     }
 }

@@ -1,0 +1,37 @@
+//! Counts the dead rows in the backing table of a native step.
+//!
+//! DuckDB frees deleted rows only at a checkpoint, which an in-memory database never runs, and 1.5
+//! does not free them in a table with an index. A lake's maintenance compacts its own tables.
+
+use super::table::numbers;
+use maniac_host::Session;
+use maniac_model::error::Result;
+use maniac_model::sql::{Sql, sql};
+
+/// This many dead rows fit into the first segment of a table, so they take no memory of their own.
+const TOLERATED_DEAD_ROWS: u64 = 256;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Bloat {
+    pub dead: u64,
+    /// The live rows at the last count.
+    live: Option<u64>,
+}
+
+impl Bloat {
+    /// Returns true if over a third of the rows are dead. Call this outside a transaction.
+    pub fn is_due(&mut self, session: &Session, table: impl FnOnce() -> Sql) -> Result<bool> {
+        if self.dead == 0 || self.live.is_some() && !self.is_excessive() {
+            return Ok(false);
+        }
+        // Gaps in the rowids show the dead rows from before the mirror was attached.
+        let counts = sql!("SELECT count(*)::VARCHAR, (max(rowid) + 1 - count(*))::VARCHAR FROM {}", table());
+        let [live, gaps] = numbers(session, &counts)?;
+        *self = Bloat { dead: self.dead.max(gaps), live: Some(live) };
+        Ok(self.is_excessive())
+    }
+
+    fn is_excessive(self) -> bool {
+        self.dead > TOLERATED_DEAD_ROWS.max(self.live.unwrap_or(0) / 2)
+    }
+}

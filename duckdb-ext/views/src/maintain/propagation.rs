@@ -1,0 +1,280 @@
+//! Carries the changes of a batch from the mirror's tables through the steps of its views.
+
+use super::histories::history_of;
+use super::materialized_views::{MaterializedViews, pending_delta};
+use super::small_delta::MAX_CHANGED;
+use super::table::{Demand, ViewTable};
+use super::view::View;
+use crate::plan::affected_keys::AffectedKeys;
+use crate::plan::delta::{DELTA, TableDelta, append_delta, create_delta, delta_query};
+use crate::plan::graph::Graph;
+use crate::plan::statements::Statements;
+use crate::plan::step_plan::{Cost, StepPlan};
+use crate::plan::view_plan::{PROJECTED, ViewPlan};
+use maniac_model::error::Result;
+use maniac_model::schema::MirrorTable;
+use maniac_model::source::Value;
+use maniac_model::sql::{Sql, sql};
+use maniac_sink::netting::{Net, NetTable};
+use maniac_sink::{Connection, RowWriter, upsert};
+
+/// The index of a view, and the index of one of its steps.
+type StepId = (usize, usize);
+
+impl MaterializedViews {
+    /// Returns true if an incremental view needs the old and the new rows of these changes.
+    pub fn needs_delta(&self, table: &MirrorTable, changes: &NetTable) -> bool {
+        let views = self.list.iter().filter(|view| view.is_incremental_over(&table.name));
+        views.flat_map(|view| &view.steps).any(|step| is_affected(&step.plan, table, changes))
+    }
+
+    /// Captures the old rows. Call this before writing `changes`.
+    ///
+    /// # Errors
+    /// Fails if a statement fails.
+    pub fn before_write(&mut self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<()> {
+        let keys = changes.keys(|net| !matches!(net, Net::Insert(_)));
+        if keys.is_empty() || !self.needs_delta(table, changes) {
+            return Ok(());
+        }
+        capture_rows(connection, table, &keys, -1, true)
+    }
+
+    /// Captures the new rows and propagates the delta. Call this after writing `changes`.
+    ///
+    /// # Errors
+    /// Fails if a statement fails.
+    pub fn after_write(&mut self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<()> {
+        if changes.changes.is_empty() || !self.reads(&table.name) {
+            return Ok(());
+        }
+        let has_removed = changes.deleted() > 0;
+        let keys = changes.keys(|net| !matches!(net, Net::Delete));
+        if !keys.is_empty() && self.needs_delta(table, changes) {
+            capture_rows(connection, table, &keys, 1, !has_removed)?;
+        }
+        let remaining = self.apply_small_delta(connection, table, changes, DELTA)?;
+        self.propagate(connection, table, &remaining, Some(changes))
+    }
+
+    /// Replaces [`Self::before_write`] and [`Self::after_write`] when the caller has the old and
+    /// the new rows as FROM items. Call this after the write.
+    ///
+    /// # Errors
+    /// Fails if a statement fails.
+    pub fn rows_replaced(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        changes: &NetTable,
+        [old, new]: [&Sql; 2],
+    ) -> Result<()> {
+        let delta = delta_query(old, new);
+        let remaining = self.apply_small_delta(connection, table, changes, &delta)?;
+        if !remaining.is_empty() {
+            connection.session.run(&create_delta(&delta))?;
+        }
+        self.propagate(connection, table, &remaining, Some(changes))
+    }
+
+    /// Runs `change`, which writes `keys` in the history of `table`, and propagates its delta.
+    ///
+    /// # Errors
+    /// Fails if `change` or a statement fails.
+    pub fn around_history(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        keys: &[&[Value]],
+        change: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let dependents = table.history().map_or(Vec::new(), |history| self.dependents(&history.name));
+        let history = (!dependents.is_empty()).then(|| history_of(connection, table)).flatten();
+        let Some(history) = history else { return change() };
+        capture_rows(connection, &history, keys, -1, true)?;
+        change()?;
+        capture_rows(connection, &history, keys, 1, false)?;
+        self.propagate(connection, &history, &dependents, None)
+    }
+
+    /// Marks the views that read `table` as stale, and returns the steps that need its delta.
+    fn dependents(&mut self, table: &str) -> Vec<StepId> {
+        self.invalidate_readers(table);
+        let views = (0..self.list.len()).filter(|view| self.list[*view].is_incremental_over(table));
+        views.flat_map(|view| self.readers_in(view, table)).collect()
+    }
+
+    /// Returns the steps of one view that read a table, a view or a step.
+    fn readers_in(&self, view: usize, name: &str) -> Vec<StepId> {
+        let steps = self.list[view].steps.iter().enumerate();
+        steps.filter(|(_, step)| step.plan.reads(name)).map(|(step, _)| (view, step)).collect()
+    }
+
+    /// Returns true if the delta of a step is needed, by a later step or by another view.
+    fn is_read(&self, (view, step): StepId) -> bool {
+        step + 1 < self.list[view].steps.len() || self.has_dependents(&self.list[view].name)
+    }
+
+    /// Returns what the readers of a step need to know of its change.
+    fn demand(&self, id @ (view, step): StepId) -> Demand {
+        let (name, later) = (&self.list[view].steps[step].name, &self.list[view].steps[step + 1..]);
+        match self.is_read(id) {
+            false => Demand::Nothing,
+            true if later.is_empty() || later.iter().any(|step| step.plan.reads_around_delta(name)) => Demand::Keys,
+            true => Demand::Difference,
+        }
+    }
+
+    /// Applies a delta by the fast path where possible. Returns the other affected steps.
+    fn apply_small_delta(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        changes: &NetTable,
+        delta: &Sql,
+    ) -> Result<Vec<StepId>> {
+        let Connection { session, target, .. } = connection;
+        let mut remaining = Vec::new();
+        for id @ (view, step) in self.dependents(&table.name) {
+            let (name, is_read) = (self.list[view].name.clone(), self.is_read(id));
+            let step = &mut self.list[view].steps[step];
+            if !is_affected(&step.plan, table, changes) {
+                continue;
+            }
+            if changes.changes.len() > MAX_CHANGED || step.has_changes || is_read {
+                remaining.push(id);
+                continue;
+            }
+            self.running = Some(name.clone());
+            let _announced = session.announce(&name);
+            let plan = &step.backfilled_plan();
+            let rows = ViewTable::new(session, Statements { target, name: &step.name, plan }, Demand::Nothing);
+            let is_added = rows.apply_small_delta(&TableDelta { target, table, delta }, step.index.exists)?;
+            step.bloat.dead += rows.dead_rows.get();
+            step.incremental_updates += u64::from(is_added);
+            self.running = None;
+            match is_added {
+                true => self.invalidate_readers(&name),
+                false => remaining.push(id),
+            }
+        }
+        Ok(remaining)
+    }
+
+    /// Propagates `DELTA` of a table, a view or a step to the pending deltas of the given steps,
+    /// or marks them to be recomputed. Only a mirrored table has `changes`.
+    fn propagate(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        steps: &[StepId],
+        changes: Option<&NetTable>,
+    ) -> Result<()> {
+        let Connection { session, target, .. } = connection;
+        let max_removed = changes.map_or(u64::MAX, |changes| changes.deleted() as u64);
+        let is_mixed = changes.is_some_and(|changes| may_have_irrelevant_updates(table, changes));
+        for &(view, index) in steps {
+            let is_read = self.is_read((view, index));
+            let View { name, steps, .. } = &mut self.list[view];
+            let step = &mut steps[index];
+            let interrupted = self.running.replace(name.clone());
+            let _announced = session.announce(name);
+            let all = TableDelta { target, table, delta: DELTA };
+            // Filtering pays only if one changed row can cause work on many rows.
+            let relevant = (is_mixed && step.plan.cost > Cost::Change).then(|| all.relevant_to(&step.plan));
+            let changed = TableDelta { delta: relevant.as_ref().unwrap_or(DELTA), ..all };
+            if !step.is_stale && step.backfill.is_none() {
+                step.is_stale =
+                    self.costs.prefers_recomputing(connection, (&step.plan, is_read), &changed, max_removed)?;
+            }
+            if !step.is_stale {
+                let rows = Statements { target, name: &step.name, plan: &step.backfilled_plan() };
+                let statements = rows.propagate(&changed, &pending_delta(view, index), !step.has_changes);
+                statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
+            }
+            step.has_changes = true;
+            step.has_removed |= max_removed > 0 || step.plan.is_optional(&table.name);
+            self.running = interrupted;
+        }
+        Ok(())
+    }
+
+    /// Applies the pending deltas of a view's steps in order, and propagates the result of each.
+    pub(super) fn update(&mut self, writer: &mut dyn RowWriter, view: usize) -> Result<()> {
+        for index in 0..self.list[view].steps.len() {
+            if !self.list[view].steps[index].has_changes {
+                continue;
+            }
+            let _announced = writer.connection().session.announce(&self.list[view].name);
+            let (is_read, demand) = (self.is_read((view, index)), self.demand((view, index)));
+            let View { name, plan: Some(plan), steps, .. } = &mut self.list[view] else { continue };
+            let can_replace = self.costs.can_replace(writer.connection(), &steps[index].plan, is_read)?;
+            if !steps[index].update(writer, &pending_delta(view, index), demand, can_replace)? {
+                continue;
+            }
+            let (table, readers) = if index + 1 < steps.len() {
+                let table = steps[index].plan.as_table(&steps[index].name);
+                let readers = self.readers_in(view, &table.name);
+                (table, readers)
+            } else {
+                let table = plan.as_table(name);
+                if is_read && !project_delta(writer.connection(), name, plan)? {
+                    continue;
+                }
+                let readers = self.dependents(&table.name);
+                (table, readers)
+            };
+            self.propagate(writer.connection(), &table, &readers, None)?;
+        }
+        Ok(())
+    }
+}
+
+fn is_update((_, net): &(Vec<Value>, Net)) -> bool {
+    matches!(net, Net::Replace(_) | Net::Patch(_))
+}
+
+/// Returns false if the changes are known to be updates of columns that the step does not read.
+fn is_affected(plan: &StepPlan, table: &MirrorTable, changes: &NetTable) -> bool {
+    let is_same = |index: &usize| changes.unchanged.contains(index) || table.key_is_rowid && table.in_key(*index);
+    let mut updated = (0..table.columns.len()).filter(|index| !is_same(index));
+    plan.reads(&table.name)
+        && (table.projection.is_some()
+            || !changes.changes.iter().all(is_update)
+            || updated.any(|index| plan.reads_column(&table.name, &table.columns[index].name)))
+}
+
+/// Returns true if the changes may have irrelevant updates although [`is_affected`] is true.
+fn may_have_irrelevant_updates(table: &MirrorTable, changes: &NetTable) -> bool {
+    changes.changes.iter().any(is_update)
+        && (changes.changes.len() > 1 || changes.unchanged.is_empty() || table.projection.is_some())
+}
+
+/// Turns `DELTA` of a view's last step into that of the view. Returns false if it is empty.
+fn project_delta(Connection { session, target, .. }: &Connection, name: &str, plan: &ViewPlan) -> Result<bool> {
+    let Some(Graph { projection, .. }) = &plan.graph else { return Ok(true) };
+    session.run(&plan.project_delta(projection))?;
+    let mut affected = None;
+    if projection.key.is_none() {
+        let types = plan.definition.columns.iter().map(|column| column.data_type.clone()).collect();
+        affected = AffectedKeys::find(&**session, PROJECTED, types)?;
+        if affected.is_none() {
+            return Ok(false);
+        }
+    }
+    session.run(&plan.complete_delta(&target.table(name), affected.as_ref())).map(|_| true)
+}
+
+/// Appends the current rows with the given keys to `DELTA`.
+fn capture_rows(
+    connection: &Connection,
+    table: &MirrorTable,
+    keys: &[&[Value]],
+    weight: i32,
+    is_new: bool,
+) -> Result<()> {
+    let Connection { session, target, .. } = connection;
+    upsert::of_keys(session, target, table, keys, |rows| {
+        session.run(&append_delta(&sql!("(SELECT t.* FROM {rows})"), weight, is_new)).map(drop)
+    })
+}

@@ -1,0 +1,61 @@
+"""Views do no needless work, and recompute where that is cheaper. Follows view_oracle.py. The test
+defines IN_MEMORY."""
+
+TABLES = """CREATE TABLE device(id INTEGER PRIMARY KEY, name TEXT, seen INT);
+    CREATE TABLE reading(id INTEGER PRIMARY KEY, device INT, v INT, seen INT);
+    WITH g(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM g LIMIT 41000) INSERT INTO reading SELECT i, i % 4, i % 101, 0 FROM g;
+    INSERT INTO device SELECT DISTINCT device, 'd' || device, 0 FROM reading"""
+oracle = Oracle(lambda db: db.execute(TABLES), in_memory=IN_MEMORY)
+
+
+def work(change):
+    """Returns the numbers of steps that the change updates incrementally, and that it recomputes."""
+    counts = lambda: oracle.run("SELECT incremental_updates, recomputations FROM maniac_views()")[0]
+    before = counts()
+    oracle.change(change)
+    assert not (differences := oracle.differences()), differences
+    return tuple(new - old for old, new in zip(before, counts()))
+
+
+def view(query):
+    assert (reason := oracle.create("v", query)) is None, reason
+
+
+def written_rows():
+    """Returns the number of rows that were ever inserted into the tables of the view's steps."""
+    tables = oracle.run("SELECT table_name FROM duckdb_tables() WHERE table_name LIKE '%maniac_step%'")
+    return sum(oracle.run(f"SELECT max(rowid) + 1 FROM {table}")[0][0] for table, in tables)
+
+
+INSERT = "INSERT INTO reading VALUES (NULL, 1, 500, 0)"
+
+view("SELECT r.id, r.seen, name FROM reading r JOIN device d ON d.id = r.device")
+assert work("UPDATE device SET seen = 1") == (0, 0)
+assert work("UPDATE reading SET seen = 1 WHERE id = 1") == (1, 0)
+assert work("UPDATE device SET seen = 2; INSERT INTO device VALUES (9, 'new', 0)") == (1, 0)
+assert work("UPDATE device SET name = name || '!'") == (0, 1)
+
+view("SELECT device, v FROM (SELECT *, row_number() OVER (PARTITION BY device ORDER BY id DESC) AS n FROM reading) WHERE n = 1")
+assert written_rows() == 4
+assert work("UPDATE reading SET seen = 3 WHERE id = 1") == (0, 0)
+assert (work("UPDATE reading SET v = 3 WHERE id = 1"), written_rows()) == ((1, 0), 4)
+assert (work(INSERT), written_rows()) == ((1, 0), 5)
+
+view("SELECT id, sum(v) OVER (PARTITION BY device ORDER BY id) AS total FROM reading")
+before = written_rows()
+assert (work(INSERT), written_rows()) == ((1, 0), before + 1)
+
+view("SELECT id FROM reading ORDER BY id DESC LIMIT 10")
+assert (work(INSERT), written_rows()) == ((1, 0), 11)
+
+view("SELECT id, sum(v) OVER (PARTITION BY device > 0 ORDER BY id) AS total FROM reading")
+assert work(INSERT) == ((0, 1) if IN_MEMORY else (1, 0))
+
+for columns in "id", "count(*) AS n":
+    view(f"SELECT {columns} FROM reading WHERE v > (SELECT avg(v) FROM reading)")
+    assert work(INSERT)[1] == 1
+
+# After one comparison has found that all rows of a partition differ, the next ones are skipped.
+view("SELECT id, v / sum(v) OVER (PARTITION BY device) AS share FROM reading")
+assert [work(INSERT), work(INSERT)] == [(1, 0), (0, 1) if IN_MEMORY else (1, 0)]
+print("compared")
