@@ -63,10 +63,11 @@ FORMS = {
         {j} ->> 'a'; json_extract({j}, '$.b[1]'); julianday({t}); {n} * '2.0'; CAST('2.0' AS NUMERIC); round({n}, 2)""",
     "text": """{s} || {s}; {s} || {i}; lower({s}); upper({s}); trim({s}); rtrim({s}, {s}); replace({s}, {s}, {s}); {t}
         substr({s}, {i}); substr({s}, {i}, {i}); CAST({i} AS TEXT); strftime('%Y-%m %w %W %j %H', {t}); time({t}); {s} COLLATE NOCASE
-        replace({i}, {s}, {s}); {j} ->> '$."s"'; json_type({j}, '$.a'); {j} ->> '$.b[1]' """,
+        printf('%s:%02d', {s}, {i}); replace({i}, {s}, {s}); {j} ->> '$."s"'; json_type({j}, '$.a'); {j} ->> '$.b[1]' """,
     "time": """date({t}); datetime({t}); date({t}, 'start of month'); datetime({t}, '-36 hours', 'start of day')
         datetime({i}, 'unixepoch'); date('2024-03-31', '-1 month'); date({t}, '+1 day')
-        date({t}, '-6 days', 'weekday 0'); datetime({t}, '+2 months'); date({t}, '-1 year'); datetime({n}, 'unixepoch')""",
+        date({t}, '-6 days', 'weekday 0'); datetime({t}, '+2 months'); date({t}, '-1 year'); datetime({n}, 'unixepoch')
+        datetime({t}, {i} || ' hours'); date({t}, printf('%+d months', {i})); datetime({t}, 'start of day', '-' || {i} || ' days')""",
     "boolean": """{k} = {k}; {k} < {k}; {k} >= {k}; {k} <= {k}; {k} > {k}; {k} <> {k}; {k} IS {k}; {k} IS NULL; {k} BETWEEN {k} AND {k}
         {k} IN ({k}, {k}); {k} NOT IN ({k}, {k}); {s} LIKE {s}; {s} LIKE '%K%'; {s} NOT LIKE '_'; {s} LIKE {s} ESCAPE '\\'; {s} GLOB 'a*'
         {b} AND {b}; {b} OR {b}; NOT {b}; {n} IS TRUE; {n} > '2.5'; {s} < 10; {n} / {n} > 1; round({n} / 3.0, 2) = 0.67; {y} < {y}""",
@@ -140,7 +141,7 @@ class Generator:
             if keys:
                 tail = f" GROUP BY {', '.join(pick(str(n + 1), f'v{n}') for n in range(keys))}{pick('', ' HAVING count(*) > 1')}"
         elif form < 0.55:
-            frame = pick("", "", "ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING")
+            frame = pick("", "", "ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING", "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING")
             over = f" OVER (PARTITION BY {pick(*scope)[0]} ORDER BY {pick(*scope)[0]} DESC{pick('', ', ' + scope[0][0])} {frame})"
             ranks = [f"rank(){over}", f"row_number(){over}", f"ntile(3){over}"] if kinds[-1] == "integer" else []
             results[-1] = pick(self.aggregate(scope, kinds[-1], over), f"lag({results[-1]}{pick('', ', 2', ', 0, NULL')}){over}", *ranks)
@@ -156,6 +157,7 @@ class Generator:
         return pick(
             (f"SELECT k FROM ({groups} HAVING x {pick('<', '<=', '=', '>')} {bound})", []),
             (f"SELECT k FROM ({groups}) ORDER BY x{pick('', ' DESC')}, k LIMIT 6", [0]),
+            (f"SELECT k FROM ({groups}) ORDER BY x > 0{pick('', ' DESC')} LIMIT 3", [0]),
             (f"SELECT x, count(*), sum(x) FROM ({groups}) GROUP BY x", []),
             (f"SELECT k, rank() OVER (ORDER BY x), CAST(x * 100 AS INT) FROM ({groups})", []),
             (f"SELECT id, {total} OVER (ORDER BY id {frame}) FROM a", []),

@@ -131,7 +131,7 @@ def money():
         ("SELECT sum(x) > 0 FROM wide", "store"),
     ]:
         assert output(f"{HINT}{sql}; SELECT route FROM maniac_route_log") == [*output("/*+ store */" + sql), "route", engine], sql
-        check(db, sql, engine if sqlite3.sqlite_version_info >= (3, 43) else "may depend on the order of the rows")
+        check(db, sql, engine if sqlite3.sqlite_version_info >= (3, 43) else "mirror")
 
 
 def everyday_reports():
@@ -303,7 +303,7 @@ def invalid_requests(other_user=None):
             return client.recv(100)
 
     # This is a request for "SELECT 1", as docs/format.md describes it.
-    valid = b"\x14\0\0\0\x08SELECT 1" + bytes(11)
+    valid = b"\x17\0\0\0\x08SELECT 1" + bytes(14)
     assert reply(valid) and not reply(b"\xff" * 4) and not reply(b"\1\0\0\0\x09")
     if other_user:
         if not (child := os.fork()):
@@ -404,7 +404,7 @@ def django_reports():
     elsewhere = by(Trunc("at", "day", tzinfo=datetime.timezone(datetime.timedelta(hours=2))))
     for report in *reports, elsewhere:
         sql, parameters = report.query.sql_with_params()
-        check(connection.connection, sql.replace("%s", "?"), "time zone" if report is elsewhere else "mirror: ", parameters)
+        check(connection.connection, sql.replace("%s", "?"), "mirror: ", parameters)
 
 
 def idle_mirrors():
@@ -428,4 +428,5 @@ plain.executescript(f"""CREATE TABLE t(id INTEGER PRIMARY KEY, k INT, n INT, pri
     WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT {ROWS})
     INSERT INTO t SELECT i, i % 10, i / 2, i % 7 / 2.0, date('2024-01-01', (i % 300) || ' days'), 'Row ' || i FROM c;
     CREATE INDEX by_n ON t(n)""")
-globals()[sys.argv[2]]()
+if __name__ == "__main__":
+    globals()[sys.argv[2]]()

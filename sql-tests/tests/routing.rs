@@ -1,4 +1,4 @@
-//! The query router. The cases are in `hosts/routing.py` and `hosts/routed_queries.py`.
+//! The query router. The cases are in `hosts/routing.py` and `hosts/routed_*.py`.
 
 use maniac_sql_tests::Tools;
 use maniac_sql_tests::python::{VERSIONS, WITH_DUCKLAKE, run_cases_in};
@@ -19,6 +19,15 @@ fn large_queries_run_in_the_mirror_with_sqlites_result() {
 #[test]
 fn reports_are_exact_and_slow_ones_return_to_sqlite() {
     run(WITH_DUCKLAKE, "routing.py", &["money", "everyday_reports", "slow_queries"]);
+}
+
+#[test]
+fn generated_reports_are_routed() {
+    run(
+        WITH_DUCKLAKE,
+        "routed_reports.py",
+        &["time_grains", "ties", "ordered_sums", "low_estimates", "peewee_functions"],
+    );
 }
 
 #[test]
@@ -49,6 +58,7 @@ fn random_queries_agree_in_lakes() {
 #[test]
 fn django_reports_are_routed() {
     run(WITH_DUCKLAKE, "routing.py", &["django_reports", "sqlalchemy_url", "node"]);
+    run(WITH_DUCKLAKE, "routed_reports.py", &["django_time_zones"]);
 }
 
 #[test]

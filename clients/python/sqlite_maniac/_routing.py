@@ -36,6 +36,15 @@ class RoutedConnection(sqlite3.Connection):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._bypassed: dict[str, float] = {}
         super().__init__(*arguments, **options)
+        known = self._known_functions = set[str]()
+        super().create_function("_maniac_known_functions", 0, lambda: " ".join(known))
+
+    def create_function(self, name: str, narg: int, func: Any, **options: Any) -> None:
+        """Notes peewee's functions for the router, because their names do not identify them."""
+        super().create_function(name, narg, func, **options)
+        self._known_functions.discard(f"peewee.{name.lower()}")
+        if (getattr(func, "__module__", None), getattr(func, "__name__", None)) == ("peewee", f"_sqlite_{name}"):
+            self._known_functions.add(f"peewee.{name}")
 
     def cursor(self, factory: Any = RoutedCursor) -> Any:
         return _cursor(self, with_routing(factory, RoutedCursor) if isinstance(factory, type) else factory)

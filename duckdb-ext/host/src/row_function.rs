@@ -28,6 +28,12 @@ impl<const N: usize> ArgumentRow<N> {
         unsafe { *self.slot(index, ColumnType::Double) }
     }
 
+    /// Returns a BIGINT.
+    pub fn integer(&self, index: usize) -> i64 {
+        // SAFETY: the slot has this type, and is not NULL.
+        unsafe { *self.slot(index, ColumnType::BigInt) }
+    }
+
     /// Returns a HUGEINT.
     pub fn wide(&self, index: usize) -> i128 {
         // SAFETY: the slot has this type, and is not NULL.
@@ -66,6 +72,16 @@ impl Output for f64 {
     }
 }
 
+impl Output for i64 {
+    const TYPE: ColumnType = ColumnType::BigInt;
+
+    #[inline]
+    unsafe fn write(self, _: ffi::duckdb_vector, data: *mut std::ffi::c_void, row: usize) {
+        // SAFETY: guaranteed by the caller.
+        unsafe { data.cast::<i64>().add(row).write(self) }
+    }
+}
+
 impl Output for i128 {
     const TYPE: ColumnType = ColumnType::HugeInt;
 
@@ -88,8 +104,8 @@ impl Output for String {
     }
 }
 
-/// Registers a deterministic function. `body` returns an `f64`, an `i128` or a `String`, or `None`
-/// for NULL. Its error fails the query.
+/// Registers a deterministic function. `body` returns an `f64`, an `i64`, an `i128` or a `String`,
+/// or `None` for NULL. Its error fails the query.
 ///
 /// # Errors
 /// Fails if DuckDB rejects the function.

@@ -266,11 +266,7 @@ fn coerced(value: &Value) -> Outcome<Value> {
     let number = match value.constant_text().map(number::parse) {
         Some(Some(number)) => Value::of_constant(number)?,
         Some(None) => return value.number(),
-        None => {
-            let is_other = sql!("NOT regexp_full_match({}, '-?[0-9]+')", value.sql);
-            let integer = sql!("CAST({} AS BIGINT)", value.sql);
-            Value::new(Class::Integer, guard::unless(&is_other, "it computes with a text that is no integer", &integer))
-        }
+        None => Value::new(Class::Integer, sql!("{}({})", number::INTEGER, value.sql)),
     };
     Ok(Value { is_exact: true, ..number })
 }
@@ -307,6 +303,9 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
 
 fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
     let (class, sql) = match type_name.to_ascii_uppercase().as_str() {
+        "INT" | "INTEGER" | "BIGINT" if value.class.is_text() && value.is_exact => {
+            (Class::Integer, sql!("{}({})", number::LEADING_INTEGER, value.text()?))
+        }
         "INT" | "INTEGER" | "BIGINT" if value.class == Class::Text => (
             Class::Integer,
             sql!(r"CAST(regexp_replace({}, '(?s)^[\s\v]*([+-]?)(\d*).*', '\10\2') AS BIGINT)", value.sql),

@@ -1,6 +1,6 @@
 //! Translates calls of scalar, aggregate and window functions.
 
-use maniac_model::sql::{Joined, Sql, sql};
+use maniac_model::sql::{Joined, Sql, literal, sql};
 use sqlite3_parser::ast::{Distinctness, Expr, FrameBound, FrameMode, FunctionTail, Literal, Over};
 
 use crate::error::{Outcome, Untranslatable};
@@ -8,7 +8,7 @@ use crate::order::Order;
 use crate::scope::{Scope, unquote};
 use crate::sum_function::Aggregation;
 use crate::value::{Class, Value, ascii_lower, ascii_upper, choice, common_class, list};
-use crate::{date_function, django_function, guard, json_function};
+use crate::{date_function, guard, json_function, orm_function};
 
 /// The window functions whose result depends on the order of rows that tie.
 const POSITIONAL: [&str; 6] = ["row_number", "ntile", "lag", "lead", "first_value", "last_value"];
@@ -33,8 +33,9 @@ impl Scope<'_> {
     ) -> Outcome<Value> {
         // The name reaches the translation only if `scalar` or `aggregate` lists it.
         let name = Sql::unchecked(unquote(name).to_ascii_lowercase());
-        let of_django = name.strip_prefix("django_").filter(|_| self.require_builtin(django_function::MARKER).is_err());
-        if of_django.is_none() {
+        let of_django = name.strip_prefix("django_").filter(|_| self.defines(orm_function::DJANGO_MARKER));
+        let is_peewees = self.defines(&format!("peewee.{name}"));
+        if of_django.is_none() && !is_peewees {
             self.require_builtin(&name)?;
         }
         let unsupported = || Untranslatable(format!("it has no exact translation of this call of {name}()"));
@@ -51,10 +52,12 @@ impl Scope<'_> {
             values.push(self.value(&Expr::Literal(Literal::String("'now'")))?);
         }
         if !is_aggregate && over.is_none() {
-            let truncates = self.routed.is_some_and(|query| query.truncates_times);
-            let value = match of_django {
-                Some(name) => django_function::call(name, &values)?,
-                None if date_function::NAMES.contains(&name.as_str()) => date_function::call(&name, &values, truncates),
+            let value = match of_django.zip(self.routed) {
+                Some((name, query)) => orm_function::django(name, &values, query)?,
+                None if is_peewees => orm_function::peewee(&name, &values),
+                None if date_function::NAMES.contains(&name.as_str()) => {
+                    date_function::call(&name, &values, self.routed)
+                }
                 None => scalar(&name, &values)?,
             };
             return value.ok_or_else(unsupported);
@@ -76,8 +79,10 @@ impl Scope<'_> {
         let filter = filter.map_or(Sql::default(), |filter| sql!(" FILTER (WHERE {filter})"));
         let is_distinct = distinct == Some(Distinctness::Distinct);
         let is_compensated = self.routed.is_some_and(|query| query.compensates_sums);
+        let in_order = self.aggregates.filter(|_| is_grouped && !is_distinct && !is_compensated);
         let with = |tail, partition| {
-            aggregate(&name, &values, &Aggregation { is_distinct, tail, partition, is_compensated })?
+            let rowid = in_order.and_then(|aggregates| aggregates.rowid.clone());
+            aggregate(&name, &values, &Aggregation { is_distinct, tail, partition, is_compensated, rowid })?
                 .ok_or_else(unsupported)
         };
         let Some(Window { partition, keys, frame, counts_rows }) = over.map(|over| self.window(over)).transpose()?
@@ -108,12 +113,18 @@ impl Scope<'_> {
             }
         };
         let window = window.filter(|window| window.base.is_none()).ok_or(UNSUPPORTED)?;
-        let mut sql = Sql::default();
-        if let Some(keys) = window.partition_by {
-            sql = sql!("PARTITION BY {}", list(keys, |key| self.value(key)?.sort_key())?);
+        let (mut partition, mut rows) = (Sql::default(), Order::default());
+        for key in window.partition_by.unwrap_or_default() {
+            let key = self.value(key)?.sort_key()?;
+            partition.push(sql!("{} {key}", if rows.keys.is_empty() { "PARTITION BY" } else { "," }));
+            rows.then_by(key, false);
         }
-        let partition = sql.clone();
-        sql.push(Order::of(window.order_by, |key| self.value(key))?.clause());
+        let order = Order::of(window.order_by, |key| self.value(key))?;
+        let sql = sql!("{partition}{}", order.clause());
+        rows.keys.extend(order.keys);
+        if let Some(aggregates) = self.aggregates {
+            aggregates.window_orders[usize::from(self.grouping.is_some())].get_or_init(|| rows);
+        }
         let mut translated = Window { partition, keys: sql, frame: Sql::default(), counts_rows: false };
         if let Some(frame) = &window.frame_clause {
             let rows = |count| {
@@ -136,7 +147,11 @@ impl Scope<'_> {
                 return Err(UNSUPPORTED.into());
             }
             // Without offsets, GROUPS and RANGE select the same rows.
-            translated.counts_rows = frame.mode == FrameMode::Rows;
+            let is_whole = matches!(
+                (&frame.start, &frame.end),
+                (FrameBound::UnboundedPreceding, Some(FrameBound::UnboundedFollowing))
+            );
+            translated.counts_rows = frame.mode == FrameMode::Rows && !is_whole;
             let mode = if translated.counts_rows { "ROWS" } else { "RANGE" };
             translated.frame =
                 sql!(" {mode} BETWEEN {} AND {}", bound(Some(&frame.start))?, bound(frame.end.as_ref())?);
@@ -260,10 +275,30 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
             let length = values.get(2).map_or(Ok("1000000000".into()), narrow)?;
             (Class::Text, strict(substring(&x.text()?, &narrow(start)?, &length)))
         }
+        ("printf" | "format", [format, values @ ..]) if format.is_exact => return Ok(printf(format, values)),
         ("json_extract" | "json_type", _) => return Ok(json_function::call(name, values)),
         _ => return Ok(None),
     };
     Ok(Some(Value::new(class, sql)))
+}
+
+/// Translates a constant format with `%s`, and with `%d`, `%+d` or `%02d` of integers.
+fn printf(format: &Value, values: &[Value]) -> Option<Value> {
+    // Older versions return NULL in place of an empty result.
+    let mut parts = format.constant_text().filter(|format| !format.replace("%s", "").is_empty())?.split('%');
+    let (mut pieces, mut values) = (vec![literal(parts.next()?)], values.iter());
+    for part in parts {
+        let ((conversion, rest), value) = (part.split_at(part.find(['d', 's'])? + 1), values.next()?);
+        let integer = || Some(sql!("coalesce({}, 0)", value.integer().ok()?));
+        let piece = match conversion.as_bytes() {
+            b"s" => value.text().ok()?,
+            b"d" => integer()?,
+            b"+d" | [b'0', b'1'..=b'9', b'd'] => sql!("printf({}, {})", literal(&format!("%{conversion}")), integer()?),
+            _ => return None,
+        };
+        pieces.extend([piece, literal(rest)]);
+    }
+    Some(Value::new(Class::Text, sql!("concat({})", pieces.iter().joined(", "))))
 }
 
 /// A negative start counts from the end, and a negative length takes the preceding characters.

@@ -10,7 +10,6 @@
 #![warn(missing_docs)]
 
 mod date_function;
-mod django_function;
 mod error;
 mod expression;
 mod function;
@@ -18,6 +17,7 @@ mod guard;
 mod join;
 mod json_function;
 mod order;
+mod orm_function;
 mod query;
 mod routed;
 pub mod runtime;
@@ -26,6 +26,7 @@ mod statement;
 mod sum_function;
 mod table;
 mod value;
+mod view_clock;
 
 pub use error::{Outcome, Untranslatable};
 pub use guard::RANGE_CHECK;

@@ -20,6 +20,8 @@ pub struct Order {
     known: usize,
     /// True if the keys put the rows in SQLite's order, except for interchangeable rows.
     pub is_total: bool,
+    /// True if the keys are those of GROUP BY, and nothing has sorted the groups since.
+    pub is_of_groups: bool,
 }
 
 impl Order {
@@ -29,7 +31,7 @@ impl Order {
             Ok((value(&term.expr)?.sort_key()?, direction(term.order == Some(SortOrder::Desc), term.nulls)))
         };
         let keys = terms.unwrap_or_default().iter().map(key).collect::<Outcome<Vec<_>>>()?;
-        Ok(Order { known: keys.len(), keys, is_total: false })
+        Ok(Order { known: keys.len(), keys, ..Order::default() })
     }
 
     /// Returns the order of a query that reads these rows and has no ORDER BY. Below the outermost

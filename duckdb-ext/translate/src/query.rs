@@ -4,7 +4,7 @@ use maniac_model::sql::{Joined, Sql, sql};
 use maniac_route::protocol::InputOrder;
 use maniac_sqlite_format::{Affinity, Collation};
 use sqlite3_parser::ast::{
-    CommonTableExpr, CompoundOperator, Distinctness, Expr, OneSelect, ResultColumn, Select, UnaryOperator,
+    CommonTableExpr, CompoundOperator, Distinctness, Expr, OneSelect, ResultColumn, Select, SelectTable, UnaryOperator,
 };
 
 use crate::error::{Outcome, Untranslatable};
@@ -128,13 +128,16 @@ impl Scope<'_> {
         else {
             return Err("it has no exact translation of VALUES".into());
         };
-        let has_joins = from.as_ref().is_some_and(|from| from.joins.is_some());
+        let has_joins =
+            from.as_ref().is_some_and(|from| from.joins.is_some() || matches!(from.select, Some(SelectTable::Sub(..))));
         let from = from.as_ref().map_or(Ok(Relation::new("(SELECT 1)".into(), Vec::new())), |from| self.joins(from))?;
         let aliases = columns.iter().filter_map(|column| match column {
             ResultColumn::Expr(expression, Some(alias)) => Some((alias_of(alias), expression)),
             _ => None,
         });
-        let (aliases, aggregates) = (aliases.collect::<Vec<_>>(), Aggregates::default());
+        let rowid = from.rowid().filter(|_| !has_joins && self.routed.is_some_and(|query| query.aggregates_by_rowid));
+        let (aliases, aggregates) =
+            (aliases.collect::<Vec<_>>(), Aggregates { rowid: rowid.cloned(), ..Aggregates::default() });
         let windows = window_clause.unwrap_or_default();
         let rows = Scope { aliases: &aliases, windows, aggregates: Some(&aggregates), ..self.inner(&from.columns) };
         let output = |scope: &Scope<'_>| -> Outcome<(Vec<Column>, Order, Sql)> {
@@ -169,9 +172,19 @@ impl Scope<'_> {
             let is_reordered = aggregates.has_window.get();
             let input =
                 if role == Role::Outermost && !is_reordered { &query.input_order } else { &InputOrder::Unknown };
+            if let Some(window) = aggregates.window_orders[usize::from(group_keys.is_some())].get() {
+                order.keys.extend_from_slice(&window.keys);
+            }
             match group_keys {
-                Some(keys) => order.then_by_groups(keys, input),
-                None if terms.is_none() && !is_reordered && !from.order.keys.is_empty() => {
+                Some(keys) => {
+                    order.then_by_groups(keys, input);
+                    order.is_of_groups = terms.is_none() && !is_reordered;
+                }
+                None if from.order.is_of_groups && where_clause.is_none() && matches!(input, InputOrder::Groups(_)) => {
+                    order.then_by_groups(from.order.keys.iter().map(|(key, _)| key.clone()).collect(), input)
+                }
+                None if is_reordered => order.keys.extend_from_slice(&from.order.keys),
+                None if terms.is_none() && !from.order.keys.is_empty() => {
                     order = from.order.inherited(role == Role::Outermost)
                 }
                 None if *input == InputOrder::Rowid && !has_joins => order.then_by_rowid(from.rowid()),

@@ -1,6 +1,6 @@
 //! Resolves the names in a query.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 
 use maniac_model::sql::{Sql, sql};
 use maniac_route::protocol::Query;
@@ -136,8 +136,13 @@ pub enum Role {
 /// The aggregates that one SELECT calls.
 #[derive(Default)]
 pub struct Aggregates {
+    /// The rowid, if SQLite passes the rows of each group to them in its order.
+    pub rowid: Option<Sql>,
     pub any: Cell<bool>,
     pub has_window: Cell<bool>,
+    /// The order of the first window, as translated before and after grouping. SQLite usually
+    /// returns the rows in it.
+    pub window_orders: [OnceCell<Order>; 2],
     /// The order whose first row has the result of the last `min` or `max`.
     pub extreme: RefCell<Option<Sql>>,
     /// True if there are several such orders, or a call has FILTER or DISTINCT.
@@ -202,10 +207,14 @@ impl<'a> Scope<'a> {
         if self.is_exact() && condition { Err(reason.into()) } else { Ok(()) }
     }
 
+    /// Returns true if the connection has its own function with this lower-case name.
+    pub fn defines(&self, name: &str) -> bool {
+        self.routed.is_some_and(|query| query.custom_functions.iter().any(|custom| custom == name))
+    }
+
     /// Fails if the connection has its own function with this lower-case name.
     pub fn require_builtin(&self, name: &str) -> Outcome<()> {
-        let is_custom = self.routed.is_some_and(|query| query.custom_functions.iter().any(|custom| custom == name));
-        self.refuse_if(is_custom, &format!("the connection has its own definition of {name}()"))
+        self.refuse_if(self.defines(name), &format!("the connection has its own definition of {name}()"))
     }
 
     /// Resolves a column, or else a result's alias, from the innermost query outwards.

@@ -4,7 +4,7 @@ use maniac_model::sql::{Sql, sql};
 
 use crate::error::Outcome;
 use crate::guard;
-use crate::runtime::sum::{COMPENSATED, FIXED_POINT, PLAIN};
+use crate::runtime::sum::{COMPENSATED, FIXED_POINT, IN_ORDER, PLAIN, RANKED};
 use crate::value::{Class, Value};
 
 /// The rows that an aggregate reads, and how SQLite adds them.
@@ -16,6 +16,8 @@ pub struct Aggregation {
     /// rows, so their rounding errors remain in its sum.
     pub partition: Option<Sql>,
     pub is_compensated: bool,
+    /// The rowid, if SQLite adds the rows in its order and without compensation.
+    pub rowid: Option<Sql>,
 }
 
 impl Aggregation {
@@ -50,6 +52,9 @@ impl Aggregation {
     }
 
     fn of_reals(&self, x: &Sql) -> Sql {
+        if let Some(rowid) = &self.rowid {
+            return sql!("{IN_ORDER}(list({RANKED}({rowid}, {x})){})", self.tail);
+        }
         let (term, rounded) = (sql!("{FIXED_POINT}({x})"), if self.is_compensated { COMPENSATED } else { PLAIN });
         let (all, steps) = self.partition.as_ref().map_or((&self.tail, 1), |partition| (partition, 2));
         let (units, count) = (self.call(&"sum".into(), &term), sql!("{steps} * count({x}){all}"));

@@ -107,6 +107,8 @@ impl Estimator {
         match &mut history.ratios[engine as usize] {
             // A geometric mean is less sensitive to a single stall.
             Some(average) => *average *= (ratio / *average).powf(SMOOTHING),
+            // The luck of one filter says nothing about other queries.
+            unseen if work.is_speculative() => *unseen = Some(ratio),
             unseen => {
                 *unseen = Some(ratio);
                 self.models[engine as usize].learn(work.features(), ratio);
@@ -114,14 +116,19 @@ impl Estimator {
         }
     }
 
+    /// Takes SQLite's time over the formula's from another connection, unless this one has its own.
+    pub fn adopt(&mut self, shape: u64, work: &Work, ratio: f64) {
+        self.histories.get_or_insert_mut(key(shape, work), History::default).ratios[Engine::Store as usize]
+            .get_or_insert(ratio);
+    }
+
     fn formulas(&self, work: &Work) -> [f64; 2] {
         [work.store_ms(), work.mirror_ms(self.tier)]
     }
 }
 
-/// Runs of one shape are comparable if their estimated sizes are within a factor of four.
 fn key(shape: u64, work: &Work) -> (u64, i32) {
-    (shape, work.store_ms().log(4.0).floor() as i32)
+    (shape, work.size_class())
 }
 
 #[cfg(test)]

@@ -96,6 +96,7 @@ struct Interpreter<'a> {
     /// The number of calls of each subroutine, by its address.
     calls: BTreeMap<usize, f64>,
     compared_pairs: f64,
+    rows_without_limit: f64,
 }
 
 impl<'a> Interpreter<'a> {
@@ -180,7 +181,7 @@ impl<'a> Interpreter<'a> {
             Opcode::Variable => (p2, self.parameters.get(p1.wrapping_sub(1)).map(Cell::value)),
             Opcode::Copy => (p2, self.registers.get(p1).cloned()),
             Opcode::Rowid => (p2, None),
-            Opcode::Column | Opcode::Function => (p3, None),
+            Opcode::Column | Opcode::Function(_) => (p3, None),
             Opcode::Offset => {
                 let sum =
                     integer(p1).zip(integer(p3)).map(|(limit, offset)| Value::Integer(limit.saturating_add(offset)));
@@ -245,10 +246,12 @@ impl<'a> Interpreter<'a> {
     fn limit(&mut self, rows: f64, target: usize) {
         let outermost = self.scopes.iter().find(|scope| scope.is_loop && scope.end < target);
         let share = (rows * outermost.map_or(1.0, |scope| scope.outer_frequency) / self.frequency).min(1.0);
-        self.frequency *= share;
         if let Some(scope) = outermost {
+            let unfiltered = self.frequencies[scope.start..].iter().copied().filter(|rows| *rows > self.frequency);
+            self.rows_without_limit = unfiltered.fold(self.rows_without_limit, f64::max);
             self.frequencies[scope.start..].iter_mut().for_each(|frequency| *frequency *= share);
         }
+        self.frequency *= share;
     }
 
     fn rows(&self, cursor: usize) -> f64 {
@@ -269,12 +272,20 @@ impl<'a> Interpreter<'a> {
                 }
                 Opcode::Column => drop(columns.insert((p1, Some(p2)), scanned())),
                 Opcode::Insert => work.sorted_rows += frequency,
-                Opcode::Function => work.calls += frequency,
+                Opcode::Function(extra_ns) => {
+                    work.calls += frequency;
+                    work.extra_call_ns += frequency * extra_ns;
+                }
                 Opcode::Count => work.instructions += frequency * self.rows(*p1),
                 Opcode::ResultRow => work.result_values += frequency * *p2 as f64,
                 _ => {}
             }
         }
-        Work { column_values: columns.values().sum(), compared_pairs: self.compared_pairs, ..work }
+        Work {
+            column_values: columns.values().sum(),
+            compared_pairs: self.compared_pairs,
+            rows_without_limit: self.rows_without_limit,
+            ..work
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Represents a statement's plan as SQLite's bytecode (<https://sqlite.org/opcode.html>).
 
 use crate::protocol::{Cell, InputOrder};
+use crate::text::TIME_FUNCTIONS;
 
 /// The opcodes that the router distinguishes.
 #[derive(Clone, Debug, PartialEq)]
@@ -9,10 +10,12 @@ pub(crate) enum Opcode {
     OpenRead(Option<Vec<bool>>),
     OpenDuplicate,
     OpenVirtual,
+    OpenAutomaticIndex,
     Constant(Cell),
     Variable,
     Copy,
     Column,
+    RealAffinity,
     Rowid,
     /// Positions a cursor at the start of a range, by a key with `columns` values.
     Seek {
@@ -37,7 +40,8 @@ pub(crate) enum Opcode {
     Insert,
     /// Compares the keys of two groups, with the direction of each key.
     Compare(Vec<bool>),
-    Function,
+    /// A call, with the assumed nanoseconds that it takes beyond those of a simple function.
+    Function(f64),
     AggregateStep,
     Count,
     Limit,
@@ -73,6 +77,7 @@ impl Instruction {
         let opcode = match name {
             "OpenRead" | "ReopenIdx" => Opcode::OpenRead(directions()),
             "OpenDup" => Opcode::OpenDuplicate,
+            "OpenAutoindex" => Opcode::OpenAutomaticIndex,
             "VOpen" => Opcode::OpenVirtual,
             "Integer" => Opcode::Constant(Cell::Integer(p1)),
             "Int64" | "Real" => Opcode::Constant(p4().parse().map_or(Cell::Null, Cell::Real)),
@@ -81,6 +86,7 @@ impl Instruction {
             "Variable" => Opcode::Variable,
             "Copy" | "SCopy" => Opcode::Copy,
             "Column" => Opcode::Column,
+            "RealAffinity" => Opcode::RealAffinity,
             "Rowid" | "IdxRowid" => Opcode::Rowid,
             "SeekGE" | "SeekGT" | "SeekLE" | "SeekLT" => {
                 Opcode::Seek { columns: columns(), is_lower: name.contains('G'), is_inclusive: name.ends_with('E') }
@@ -98,7 +104,7 @@ impl Instruction {
             "Lt" | "Le" | "Gt" | "Ge" => Opcode::Filter(0.4),
             "SorterInsert" | "IdxInsert" | "Insert" => Opcode::Insert,
             "Compare" => Opcode::Compare(directions().unwrap_or_default()),
-            "Function" | "PureFunc" => Opcode::Function,
+            "Function" | "PureFunc" => Opcode::Function(extra_nanoseconds(p4())),
             "AggStep" => Opcode::AggregateStep,
             "Count" => Opcode::Count,
             "DecrJumpZero" | "IfNotZero" => Opcode::Limit,
@@ -120,6 +126,17 @@ impl Instruction {
     /// Returns true if it advances cursor `p1`, and repeats the loop that begins at `p2`.
     pub(crate) fn ends_loop(&self) -> bool {
         matches!(self.opcode, Opcode::Next | Opcode::Previous | Opcode::SorterNext)
+    }
+}
+
+/// `function` is a name and its number of arguments, such as `date(-1)`.
+fn extra_nanoseconds(function: &str) -> f64 {
+    match function.split('(').next().unwrap_or_default() {
+        // Django and peewee define these in Python.
+        name if name.starts_with("django_") => 2000.0,
+        "date_part" | "date_trunc" => 800.0,
+        name if name.starts_with("json") || name == "->>" || TIME_FUNCTIONS.contains(&name) => 150.0,
+        _ => 0.0,
     }
 }
 
@@ -155,36 +172,61 @@ impl Program {
             Opcode::Compare(directions) => Some((address, directions)),
             _ => None,
         });
-        let is_reversed = self.0.iter().any(|instruction| instruction.opcode == Opcode::Previous);
-        let mut opened = self.0.iter().filter(|open| matches!(open.opcode, Opcode::OpenRead(_)));
         match (groupings.next(), groupings.next()) {
             (Some((address, directions)), None) => {
-                let mut loops =
-                    all().filter(|(end, next)| next.ends_loop() && (next.p2..*end).contains(&address)).peekable();
+                let loops = all().filter(|(end, next)| next.ends_loop() && (next.p2..*end).contains(&address));
                 let ascends = |tree: &Option<Vec<bool>>| tree.as_ref().is_none_or(|keys| !keys.contains(&true));
-                match loops.peek().map(|(_, next)| &next.opcode) {
+                match loops.clone().next().map(|(_, next)| &next.opcode) {
+                    _ if self.has(&Opcode::Previous) => InputOrder::Unknown,
                     Some(Opcode::SorterNext) => InputOrder::Groups(directions.clone()),
                     // An index may visit several keys in any order of precedence.
                     Some(_)
-                        if directions.len() == 1
-                            && !is_reversed
-                            && loops.all(|(_, next)| tree_of(next.p1).is_some_and(ascends)) =>
+                        if loops.clone().all(|(_, next)| tree_of(next.p1).is_some_and(ascends))
+                            && (directions.len() == 1
+                                || loops.clone().next_back().is_some_and(|(_, outermost)| {
+                                    tree_of(outermost.p1) == Some(&None) && self.groups_by_row(address, outermost.p1)
+                                })) =>
                     {
-                        InputOrder::Groups(vec![false])
+                        InputOrder::Groups(vec![false; directions.len()])
                     }
                     _ => InputOrder::Unknown,
                 }
             }
-            (None, _) if !is_reversed => match (opened.next(), opened.next()) {
-                (Some(Instruction { opcode: Opcode::OpenRead(None), p1: table, .. }), None) => {
-                    // A plan for OR visits several ranges, and has a subroutine for their rows.
-                    let scans = self.0.iter().filter(|next| next.ends_loop() && next.p1 == *table).count();
-                    let has_subroutine = self.0.iter().any(|instruction| instruction.opcode == Opcode::Gosub);
-                    if scans == 1 && !has_subroutine { InputOrder::Rowid } else { InputOrder::Unknown }
-                }
-                _ => InputOrder::Unknown,
-            },
+            (None, _) if self.scans_by_rowid() && !self.has(&Opcode::Gosub) => InputOrder::Rowid,
             _ => InputOrder::Unknown,
         }
+    }
+
+    /// Returns true if the plan reads a single table, in one loop by ascending rowid.
+    pub fn scans_by_rowid(&self) -> bool {
+        let mut opened = self.0.iter().filter(|open| matches!(open.opcode, Opcode::OpenRead(_)));
+        let (Some(Instruction { opcode: Opcode::OpenRead(None), p1: table, .. }), None) =
+            (opened.next(), opened.next())
+        else {
+            return false;
+        };
+        // A plan for OR visits several ranges, and removes the duplicates.
+        let is_reordered =
+            [Opcode::Previous, Opcode::Deduplicate, Opcode::OpenAutomaticIndex].iter().any(|opcode| self.has(opcode));
+        !is_reordered && self.0.iter().filter(|next| next.ends_loop() && next.p1 == *table).count() == 1
+    }
+
+    /// Returns true if the keys that `address` compares are the rowid of `cursor`, and then only
+    /// its columns. Django groups by all columns of a model.
+    fn groups_by_row(&self, address: usize, cursor: usize) -> bool {
+        let Instruction { p2: first, p3: count, .. } = self.0[address];
+        let mut loads = self.0[..address].iter().rev().filter(|load| load.opcode != Opcode::RealAffinity);
+        let loads_key = |register| {
+            loads.next().is_some_and(|load| match load.opcode {
+                Opcode::Rowid => (load.p1, load.p2) == (cursor, register),
+                Opcode::Column => (load.p1, load.p3) == (cursor, register) && register != first,
+                _ => false,
+            })
+        };
+        (first..first + count).rev().all(loads_key)
+    }
+
+    fn has(&self, opcode: &Opcode) -> bool {
+        self.0.iter().any(|instruction| instruction.opcode == *opcode)
     }
 }

@@ -3,6 +3,7 @@
 //! A connection carries one [`Request`], any number of [`Reply::Heartbeat`], and one other reply.
 //! The router cancels a query by closing the connection.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The protocol's version. It is part of the socket's name, so other versions never connect.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 
 /// The maximum length of a message in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 256 << 20;
@@ -129,6 +130,7 @@ pub struct Query {
     /// The values of `?1`, `?2` and so on.
     pub parameters: Vec<Cell>,
     /// The lower-case names of the functions that the application has defined or replaced.
+    /// A function of peewee is listed again with the prefix `peewee.`.
     pub custom_functions: Vec<String>,
     /// The order that decides ties.
     pub input_order: InputOrder,
@@ -136,6 +138,12 @@ pub struct Query {
     pub compensates_sums: bool,
     /// True if SQLite's date functions never round a fraction up to the next second.
     pub truncates_times: bool,
+    /// True if they round to the nearest millisecond otherwise.
+    pub rounds_to_milliseconds: bool,
+    /// True if the plan reads one table, and aggregates the rows of each group by ascending rowid.
+    pub aggregates_by_rowid: bool,
+    /// The transitions of the time zones that the query passes to Django's functions, by name.
+    pub time_zones: BTreeMap<String, String>,
 }
 
 /// A request to run a query.

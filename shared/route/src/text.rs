@@ -6,7 +6,7 @@ use maniac_sqlite_format::{Token, TokenKind, tokens};
 
 use crate::work::Engine;
 
-const TIME_FUNCTIONS: [&str; 6] = ["date", "time", "datetime", "strftime", "julianday", "unixepoch"];
+pub(crate) const TIME_FUNCTIONS: [&str; 6] = ["date", "time", "datetime", "strftime", "julianday", "unixepoch"];
 const TIME_KEYWORDS: [&str; 3] = ["CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP"];
 
 /// A tokenized statement.

@@ -2,6 +2,9 @@
 
 use crate::protocol::Tier;
 
+/// SQLite ends a shorter scan before a mirror would have answered.
+const LONG_SCAN_ROWS: f64 = 50_000.0;
+
 /// The engine that runs a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
@@ -31,6 +34,10 @@ pub struct Work {
     pub sorted_rows: f64,
     /// Calls of scalar functions.
     pub calls: f64,
+    /// The nanoseconds that costly functions take in SQLite beyond the usual time of a call.
+    pub extra_call_ns: f64,
+    /// Rows that SQLite visits if too few of them pass a filter to reach a LIMIT.
+    pub rows_without_limit: f64,
     /// Values in the result.
     pub result_values: f64,
     /// Values in the columns that the query reads, which a mirror scans.
@@ -46,7 +53,9 @@ impl Work {
     /// operation. `bench/routing.py` measures their error, except for lakes and tiers.
     pub fn store_ms(&self) -> f64 {
         let reading = 4.0 * self.instructions + 25.0 * self.visited_rows + 100.0 * self.searched_pages;
-        0.005 + (reading + 200.0 * self.sorted_rows + 60.0 * self.calls + 20.0 * self.result_values) / 1e6
+        0.005
+            + (reading + 200.0 * self.sorted_rows + 60.0 * self.calls + self.extra_call_ns + 20.0 * self.result_values)
+                / 1e6
     }
 
     /// Returns the cost in a mirror, in milliseconds, with weights like those of `store_ms`.
@@ -60,6 +69,16 @@ impl Work {
         let computing = 2.0 * self.searched_pages + 8.0 * self.sorted_rows + 25.0 * self.calls;
         let per_value = scan_ns * self.column_values + computing.min(50.0 * self.column_values);
         startup_ms + 0.025 * self.program_length + (per_value + self.compared_pairs + 100.0 * self.result_values) / 1e6
+    }
+
+    /// Returns true if the cost assumes that a LIMIT ends a long scan early, which it may not.
+    pub fn is_speculative(&self) -> bool {
+        self.rows_without_limit > LONG_SCAN_ROWS.max(self.visited_rows)
+    }
+
+    /// Runs of one shape are comparable if they have this in common. A class spans a factor of 4.
+    pub fn size_class(&self) -> i32 {
+        self.store_ms().log(4.0).floor() as i32
     }
 
     /// Returns the inputs of the learned model: the query's size, and the mix of its operations.

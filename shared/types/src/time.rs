@@ -30,7 +30,7 @@ pub fn date(text: &str) -> Option<i64> {
 
 /// Days since 1970-01-01 in the proleptic Gregorian calendar, if there is such a day.
 #[inline]
-fn days_of_date(year: u32, month: u32, day: u32) -> Option<i64> {
+pub fn days_of_date(year: u32, month: u32, day: u32) -> Option<i64> {
     const BEFORE_MONTH: [u32; 13] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334, 365];
     let from_january = usize::try_from(month.checked_sub(1)?).ok()?;
     let (before, after) = (BEFORE_MONTH[..12].get(from_january)?, BEFORE_MONTH[from_january + 1]);
@@ -197,7 +197,7 @@ fn digits(bytes: &[u8]) -> Option<u32> {
 
 /// Year, month and day in the proleptic Gregorian calendar. Years are counted from March, so that
 /// the leap day ends one.
-fn civil_from_days(days: i64) -> (i64, i64, i64) {
+pub fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
     let (era, day_of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;

@@ -15,13 +15,16 @@ use serde_json::json;
 use crate::environment::{ProgressCheck, compile, describe, holds_snapshot, while_reading};
 use crate::error::Result;
 use crate::state::RouterState;
-use crate::time_limit;
+use crate::store_times;
 
 /// The offset of the schema cookie in a database's header.
 const SCHEMA_COOKIE: usize = 40;
 /// A query waits for a lagging mirror for half of its expected gain, but no longer than this.
 const MAX_WAIT_MS: f64 = 1000.0;
 const MAX_WAIT_WITH_HINT: Duration = Duration::from_secs(10);
+/// A mirror gives up after these milliseconds, plus a multiple of the expected time in SQLite.
+const MIN_LIMIT_MS: f64 = 8.0;
+const LIMIT_FACTOR: f64 = 2.0;
 /// A refused query is tried again after this multiple of the time that the attempt has wasted.
 const RETRY_FACTOR: u32 = 200;
 
@@ -99,6 +102,9 @@ impl Decision {
             return Ok(Decision::by_rule("it is a point read", state.estimator.choose(shape, &work).costs));
         }
         let tier = state.client.tier().inspect(|tier| state.estimator.set_tier(*tier));
+        if let Some(ratio) = store_times::excess(shape, &work) {
+            state.estimator.adopt(shape, &work, ratio);
+        }
         let estimated = state.estimator.choose(shape, &work);
         let choice = match state.refusals.get(&shape) {
             _ if tier.is_none() => Choice::store("no mirror with routing := true is up", estimated.costs),
@@ -133,17 +139,19 @@ impl Decision {
         let (db, start) = (router.db, Instant::now());
         let outcome = match describe(db, sql, parameters) {
             Ok(Ok(query)) => {
+                // The first use of a time zone is slow, which says nothing about later queries.
+                let setup = if query.time_zones.is_empty() { Duration::ZERO } else { start.elapsed() };
                 let gain = Duration::from_secs_f64(((store_ms - mirror_ms) / 2.0).clamp(0.0, MAX_WAIT_MS) / 1e3);
                 let max_wait = if self.is_hinted { MAX_WAIT_WITH_HINT } else { gain };
                 let is_pinned = holds_snapshot(db) || router.is_at_fixed_version;
-                let limited = self.work.filter(|_| !self.is_hinted && !is_dry_run);
-                let time_limit = limited.and_then(|work| time_limit::of(self.shape, &work, store_ms));
+                let time_limit = Duration::try_from_secs_f64((MIN_LIMIT_MS + LIMIT_FACTOR * store_ms) / 1e3).ok();
+                let time_limit = time_limit.filter(|_| !self.is_hinted && !is_dry_run);
                 let request = Request { query, version: self.version.0, is_pinned, max_wait, is_dry_run, time_limit };
                 let (mut client, mut progress) = (router.state.lock().client, ProgressCheck::new(db));
                 let outcome = client.query(tier, &request, &mut || progress.should_continue());
                 progress.finish()?;
                 router.state.lock().client = client;
-                outcome
+                outcome.map(|answer| Answer { waited: answer.waited + setup, ..answer })
             }
             Ok(Err(reason)) => Err(Refusal::Unsupported(reason.into())),
             Err(error) => Err(Refusal::Unsupported(error.to_string())),
@@ -165,9 +173,8 @@ impl Decision {
         let mut state = router.state.lock();
         if let (Some(work), Some(time), Some(_)) = (self.work, engine_time, self.tier) {
             state.estimator.observe(self.shape, &work, self.choice.engine, millis(time));
-            // A rule has overridden the costs if the mirror has given up.
-            if (self.choice.engine, self.choice.stage) == (Engine::Store, Stage::Rule) {
-                time_limit::observe(self.shape, &work, millis(time));
+            if self.choice.engine == Engine::Store {
+                store_times::observe(self.shape, &work, millis(time));
             }
         }
         state.record(sql, self.choice, millis(elapsed));

@@ -2,6 +2,8 @@
 
 #![allow(unsafe_code)]
 
+use std::collections::BTreeMap;
+
 use maniac_route::protocol::{Cell, Query};
 use maniac_route::{Instruction, Parameterized, Program, StatementText};
 use rusqlite::{Connection, Result, Row, Statement, ffi};
@@ -10,7 +12,11 @@ use crate::values::{bind, cell_of, parameter_names};
 
 /// Observes how this version of SQLite rounds sums and times.
 const ROUNDING: &str = "SELECT sum(column1) IS 1, datetime('2000-01-01 00:00:59.999999', '+1 day') \
-    IS '2000-01-02 00:00:59' FROM (VALUES (1e100), (1.0), (-1e100))";
+    IS '2000-01-02 00:00:59', julianday('2000-01-01 00:00:00.0007') > julianday('2000-01-01') \
+    FROM (VALUES (1e100), (1.0), (-1e100))";
+/// The Python package defines these functions. docs/format.md describes them.
+const KNOWN_FUNCTIONS: &str = "_maniac_known_functions";
+const TRANSITIONS: &str = "_maniac_transitions";
 
 /// Runs `work` in a read transaction, in which the connection has the current schema.
 pub fn while_reading<T, E: From<rusqlite::Error>>(
@@ -96,8 +102,18 @@ pub fn describe(db: &Connection, sql: &str, parameters: &[Cell]) -> Result<Resul
     parameters.resize(names.len(), Cell::Null);
     parameters.extend((1..=constants.len()).map(|column| cell_of(row.get_ref_unwrap(column))));
     // `PRAGMA case_sensitive_like` also defines a function.
-    let custom_functions = texts(db, "SELECT name FROM main.pragma_function_list WHERE NOT builtin")?;
-    let (compensates_sums, truncates_times) = db.query_row(ROUNDING, [], |row| row.try_into())?;
+    let mut custom_functions = texts(db, "SELECT name FROM main.pragma_function_list WHERE NOT builtin")?;
+    let defines = |name| custom_functions.iter().any(|custom| custom == name);
+    let time_zones =
+        if defines(TRANSITIONS) && sql.contains("django_") { time_zones(db, &parameters) } else { BTreeMap::new() };
+    if defines(KNOWN_FUNCTIONS) {
+        let names = texts(db, &format!("SELECT {KNOWN_FUNCTIONS}()"))?.concat();
+        custom_functions.extend(names.split_whitespace().map(String::from));
+    }
+    // SQLite's sorter promises to keep the order within a group only without worker threads.
+    let aggregates_by_rowid = program.scans_by_rowid() && db.query_row("PRAGMA threads", [], |row| row.get(0)) == Ok(0);
+    let (compensates_sums, truncates_times, rounds_to_milliseconds) =
+        db.query_row(ROUNDING, [], |row| row.try_into())?;
     Ok(Ok(Query {
         sql,
         parameters,
@@ -105,7 +121,25 @@ pub fn describe(db: &Connection, sql: &str, parameters: &[Cell]) -> Result<Resul
         input_order: program.input_order(),
         compensates_sums,
         truncates_times,
+        rounds_to_milliseconds,
+        aggregates_by_rowid,
+        time_zones,
     }))
+}
+
+/// Django binds the name of a zone directly before that of the database's zone. The mirror refuses
+/// a query whose zone is missing here, so that SQLite reports the error.
+fn time_zones(db: &Connection, parameters: &[Cell]) -> BTreeMap<String, String> {
+    let describe = |pair: &[Cell]| {
+        let name = pair[0]
+            .value()
+            .as_str()
+            .filter(|name| *name != "UTC" && pair[1].value().as_str() == Some("UTC"))?
+            .to_string();
+        let transitions = db.query_row(&format!("SELECT {TRANSITIONS}(?)"), [&name], |row| row.get(0)).ok()?;
+        Some((name, transitions))
+    };
+    parameters.windows(2).filter_map(describe).collect()
 }
 
 fn texts(db: &Connection, sql: &str) -> Result<Vec<String>> {

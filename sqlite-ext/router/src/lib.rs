@@ -13,7 +13,7 @@ mod environment;
 mod error;
 mod rewrite;
 mod state;
-mod time_limit;
+mod store_times;
 mod values;
 
 pub use decision::{Decision, Router, explain};

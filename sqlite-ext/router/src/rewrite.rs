@@ -44,7 +44,12 @@ pub fn rewrite<'c>(
     }
     let rewritten = while_reading(db, || match Decision::new(&router()?, &text, &[])? {
         Decision { work: None, .. } => Ok(None),
-        Decision { choice: Choice { costs: Some([..MIN_ROUTED_MS, _]), .. }, is_hinted: false, .. } => Ok(None),
+        Decision {
+            work: Some(work),
+            choice: Choice { costs: Some([..MIN_ROUTED_MS, _]), .. },
+            is_hinted: false,
+            ..
+        } if !work.is_speculative() => Ok(None),
         Decision {
             work: Some(work),
             choice: Choice { engine: Engine::Store, stage: Stage::Cost | Stage::Model, .. },

@@ -15,6 +15,7 @@ from django.db.backends.base.creation import BaseDatabaseCreation
 from django.db.backends.sqlite3 import base, client, creation
 
 import sqlite_maniac
+from sqlite_maniac.django._time_zones import transitions
 
 _STORE_OPTIONS = ("branch", "at", "keyfile", "mode")
 
@@ -99,5 +100,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
         with sqlite_maniac._opening():
             connection = super().get_new_connection(conn_params)
+        if self.settings_dict["OPTIONS"].get("analytics"):
+            connection.create_function("_maniac_transitions", 1, transitions)
         options = map(self.settings_dict["OPTIONS"].get, ["analytics", "at", "keyfile"])
         return sqlite_maniac._with_mirror(connection, self.settings_dict["NAME"], *options)

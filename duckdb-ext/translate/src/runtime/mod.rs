@@ -2,8 +2,9 @@
 
 pub mod json;
 mod json_syntax;
-pub(crate) mod number;
+pub mod number;
 pub mod sum;
+pub mod time;
 
 /// A value, or the reason why SQLite must run the query.
 pub type Checked<T> = Result<T, &'static str>;

@@ -2,8 +2,36 @@
 
 use maniac_model::source::Value;
 
+use super::Checked;
+
+/// The name of [`integer`].
+pub const INTEGER: &str = "_maniac_integer";
+/// The name of [`leading_integer`].
+pub const LEADING_INTEGER: &str = "_maniac_leading_integer";
+
+/// Converts an operand of arithmetic.
+///
+/// # Errors
+/// Fails unless the whole text is a 64-bit integer.
+pub fn integer(text: &str) -> Checked<i64> {
+    text.parse().map_err(|_| "it computes with a text that is no integer")
+}
+
+/// Computes `CAST(text AS INTEGER)`.
+///
+/// # Errors
+/// Fails if the integer overflows.
+pub fn leading_integer(text: &str) -> Checked<i64> {
+    let text = text.trim_start_matches(|letter| matches!(letter, ' ' | '\t'..='\r'));
+    let sign = usize::from(text.starts_with(['+', '-']));
+    match text[sign..].bytes().take_while(u8::is_ascii_digit).count() {
+        0 => Ok(0),
+        digits => integer(&text[..sign + digits]),
+    }
+}
+
 /// Parses an integer or a short decimal fraction. Older versions round other reals incorrectly.
-pub fn parse(text: &str) -> Option<Value> {
+pub(crate) fn parse(text: &str) -> Option<Value> {
     let are_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     match text.strip_prefix('-').unwrap_or(text).split_once('.') {
         None => text.parse().ok().map(Value::Integer),

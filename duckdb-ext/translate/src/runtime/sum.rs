@@ -1,4 +1,4 @@
-//! Rounds an exact sum, if SQLite gets the same double in every order of the rows.
+//! Adds reals in SQLite's order, or rounds their exact sum if every order gives the same double.
 //!
 //! docs/design/132-exact-routing.md derives the bounds.
 
@@ -10,6 +10,10 @@ pub const FIXED_POINT: &str = "_maniac_fixed_point";
 pub const PLAIN: &str = "_maniac_plain_sum";
 /// The name of [`ExactSum::compensated`], with the same arguments.
 pub const COMPENSATED: &str = "_maniac_compensated_sum";
+/// The name of [`ranked`].
+pub const RANKED: &str = "_maniac_ranked_term";
+/// The name of [`in_order`].
+pub const IN_ORDER: &str = "_maniac_sum_in_order";
 
 const FRACTION_BITS: i32 = 73;
 const UNITS: f64 = (1u128 << FRACTION_BITS) as f64;
@@ -34,6 +38,24 @@ pub fn fixed_point(term: f64) -> Checked<i128> {
         _ => i128::from(bits != 0),
     };
     Ok(if term < 0.0 { -units } else { units })
+}
+
+/// Packs a term into a number that sorts by its rowid.
+#[inline]
+pub fn ranked(rowid: i64, term: f64) -> i128 {
+    i128::from(rowid) << 64 | i128::from(term.to_bits())
+}
+
+/// Adds the results of [`ranked`] one by one, by ascending rowid.
+///
+/// # Errors
+/// Fails if their magnitudes reach 2^53, where SQLite's sum of integers would be more exact.
+pub fn in_order(terms: &mut [i128]) -> Checked<f64> {
+    // The stable sort is the faster one for the long sorted runs that a scan produces.
+    terms.sort();
+    let terms = terms.iter().map(|term| f64::from_bits(*term as u64));
+    let (sum, magnitude) = terms.fold((0.0, 0.0), |(sum, magnitude), term| (sum + term, magnitude + term.abs()));
+    if magnitude < PRECISION { Ok(sum) } else { Err(TOO_LARGE) }
 }
 
 /// The aggregates of a sum's terms.
