@@ -218,6 +218,11 @@ fn work_follows_what_has_changed() {
     compare_in(VERSIONS[2], "IN_MEMORY = False", include_str!("../hosts/view_costs.py"));
 }
 
+#[test]
+fn a_database_closes_while_views_are_planned() {
+    compare_in(WITH_DUCKLAKE, "", include_str!("../hosts/view_closing.py"));
+}
+
 fn compare_state(version: &str, target: &str, commits: u64, views: &[&str]) {
     let settings = format!("TARGET, COMMITS, NAMES = '{target}', {commits}, {views:?}");
     compare_in(version, &settings, include_str!("../hosts/view_state.py"));

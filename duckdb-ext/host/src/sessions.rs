@@ -50,7 +50,7 @@ pub struct Checkpoints {
 /// Idle connections.
 enum Idle {
     Open(Vec<Session>),
-    /// The instance appears to be closing. Requests wait until that is confirmed or revoked.
+    /// The instance appears to be closing. New work waits until that is confirmed or revoked.
     Suspended(Vec<Session>),
     Closed,
 }
@@ -91,14 +91,24 @@ impl Sessions {
         }
     }
 
-    /// Borrows a connection.
+    /// Borrows a connection for new work, and waits while the pool is suspended.
     ///
     /// # Errors
     /// Fails if the pool is closed or exhausted.
     pub fn lease(self: &Arc<Self>) -> Result<Lease> {
         let mut idle = self.idle.lock();
         self.state_changed.wait_while(&mut idle, |idle| matches!(idle, Idle::Suspended(_)));
-        let Idle::Open(sessions) = &mut *idle else {
+        self.take_from(&mut idle)
+    }
+
+    /// Borrows a connection for a running mirror. It must not wait: the pool is suspended until all
+    /// mirrors have stopped. Returns `None` if the pool is closed or exhausted.
+    pub fn lease_for_mirror(self: &Arc<Self>) -> Option<Lease> {
+        self.take_from(&mut self.idle.lock()).ok()
+    }
+
+    fn take_from(self: &Arc<Self>, idle: &mut Idle) -> Result<Lease> {
+        let (Idle::Open(sessions) | Idle::Suspended(sessions)) = idle else {
             return Err(Error::input(
                 "maniac has released this database, because it had no open connection for a while: close it and open it again",
             ));
@@ -139,7 +149,7 @@ impl Sessions {
         (self.open.load(Ordering::Acquire) > 0).then(|| self.quiet.try_write_for(timeout))?
     }
 
-    /// Suspends the pool. Requests wait until it is resumed or closed.
+    /// Suspends the pool. New work waits until it is resumed or closed.
     pub fn suspend(&self) {
         self.exchange(|idle| match idle {
             Idle::Open(sessions) => Idle::Suspended(sessions),
@@ -222,7 +232,7 @@ impl Lease {
 
     /// Borrows another connection from the same pool, if one is free.
     pub fn another(&self) -> Option<Lease> {
-        self.sessions.upgrade()?.lease().ok()
+        self.sessions.upgrade()?.lease_for_mirror()
     }
 
     /// Runs a query on another connection and thread.

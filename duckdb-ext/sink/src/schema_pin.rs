@@ -70,7 +70,7 @@ impl DdlGuard<Session> for SchemaPin {
         if id.is_some() && id == self.pinned {
             return Ok(true);
         }
-        let holder = self.holder.take().or_else(|| self.pool.upgrade()?.lease().ok());
+        let holder = self.holder.take().or_else(|| self.pool.upgrade()?.lease_for_mirror());
         let busy =
             || Error::with_kind(Kind::Busy, "a schema change in a lake needs a second connection, and all are in use");
         let holder = self.holder.insert(holder.ok_or_else(busy)?);

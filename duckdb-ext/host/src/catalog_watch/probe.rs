@@ -49,7 +49,7 @@ impl Probe {
             shared.thread.get_or_init(thread_id);
             calls::assign_thread(watch);
             let _busy = busy()?;
-            let session = sessions.upgrade()?.lease().ok()?;
+            let session = sessions.upgrade()?.lease_for_mirror()?;
             Some(inquire(&session, &database, timeout, &shared))
         };
         let thread = threads::spawn("maniac probe", run).ok()?;
