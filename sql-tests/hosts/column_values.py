@@ -1,6 +1,7 @@
 """Numbers in columns without a numeric type, geometry blobs, and mappings that convert columns."""
 
 import base64
+import itertools
 import json
 import pathlib
 import sqlite3
@@ -133,6 +134,22 @@ def conversions():
     for index, mapping in enumerate(mappings):
         run(f"CALL maniac_attach('app.maniac', schema := 'm{index}'); CALL maniac_wait('m{index}'); CALL maniac_detach('m{index}')")
         assert bool(run(f"FROM duckdb_tables() WHERE schema_name = 'm{index}' AND table_name = 'two'")) == (index < len(harmless)), mapping
+
+
+def masks():
+    """A column that an expression replaces is as well protected as an excluded one."""
+    changes = ["ALTER TABLE users RENAME email TO mail", "CREATE TABLE contacts AS SELECT id, email FROM users"]
+    run = duckdb("SELECT 1")
+    for index, (mask, change) in enumerate(itertools.product(["md5(email)", "'redacted'", "NULL::TEXT", "md5(id::TEXT)"], changes)):
+        name = f"m{index}"
+        db = store("CREATE TABLE users(id INTEGER PRIMARY KEY, name TEXT, town TEXT, email TEXT); INSERT INTO users VALUES (1, 'a', 'b', 'secret')", name)
+        run(f"CALL maniac_attach('{name}.maniac'); CALL maniac_map('{name}', 'users', computed := {{email: $${mask}$$}})")
+        db.execute(change)
+        run(f"CALL maniac_wait('{name}')")
+        for table in run(f"SELECT table_name FROM duckdb_tables() WHERE schema_name = '{name}'"):
+            assert "secret" not in "".join(run(f"FROM {name}.{table}")), (mask, change, table)
+        assert "email" in "".join(run(f"SELECT stopped_tables FROM maniac_status() WHERE mirror = '{name}'"))
+        run(f"CALL maniac_detach('{name}')")
 
 
 run_case(globals())

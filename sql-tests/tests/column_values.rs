@@ -26,6 +26,11 @@ fn a_conversion_holds_back_no_table() {
 }
 
 #[test]
+fn a_masked_column_is_protected_like_an_excluded_one() {
+    run_cases(PROGRAM, &["masks"]);
+}
+
+#[test]
 fn geometries_from_gdal_arrive_as_wkb() {
     run_cases_in(&workspace_root().join(".venv/bin/python"), "geopackages.py", &["layers"], &[]);
 }

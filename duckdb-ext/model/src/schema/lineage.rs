@@ -44,7 +44,7 @@ impl Lineage {
         self.renamed.get(&lower(former)).map(String::as_str)
     }
 
-    /// Returns a column, as `table.column`, that `strict` excludes and `lax` shows.
+    /// Returns a column, as `table.column`, that `strict` conceals and `lax` shows.
     pub fn revealed(&self, strict: &Mappings, lax: &Mappings) -> Option<String> {
         self.tables.iter().find_map(|(table, columns)| {
             let column =
@@ -217,10 +217,7 @@ impl Lineage {
             {
                 return Some(reason(column, column, other));
             }
-            let conceals = |column: &&String| {
-                !shows(Some(mapping), column)
-                    || mapping.computed.get(column).is_some_and(|value| !is_conversion(value, column))
-            };
+            let conceals = |column: &&String| !shows(Some(mapping), column);
             let is_copy = |columns: &[String]| {
                 resembles(original, columns)
                     || name.contains(&lower(other)) && !columns.is_empty() && shares_half(original, columns)
@@ -251,8 +248,11 @@ fn types_of(table: &SourceTable) -> Vec<String> {
     columns.map(|(_, column)| lower(&column.declared)).collect()
 }
 
+/// A mapping conceals a column by omitting it, or by replacing it with more than a conversion.
 fn shows(mapping: Option<&Mapping>, column: &str) -> bool {
-    mapping.is_none_or(|mapping| mapping.chosen().has(column))
+    mapping.is_none_or(|mapping| {
+        mapping.chosen().has(column) && mapping.computed.get(column).is_none_or(|value| is_conversion(value, column))
+    })
 }
 
 fn shared(original: &[String], columns: &[String]) -> usize {
