@@ -19,9 +19,8 @@ pub fn push_down(select: &mut Select) {
 fn push_conditions(input: &mut Input, conditions: &mut Vec<Expr>) {
     match input {
         Input::Subquery { id, select } => {
-            if is_transparent(select) {
-                conditions.retain(|condition| !push_condition(*id, select, condition));
-            }
+            let can_push = is_transparent(select);
+            conditions.retain(|condition| !(can_push && push_condition(*id, select, condition)));
         }
         Input::Join { kind: JoinKind::Inner, left, right, on } => {
             for side in [left, right] {
@@ -55,11 +54,10 @@ fn prune_columns(input: &mut Input, used: &[ColumnId]) {
     match input {
         // The readers of a grouped WITH query share its step only while they have the same columns.
         Input::Subquery { id, select } if select.grouping.is_none() => {
-            if is_transparent(select) {
-                let columns = select.columns.iter_mut().enumerate();
-                let unused = columns.filter(|(index, _)| !used.contains(&ColumnId { relation: *id, index: *index }));
-                unused.for_each(|(_, value)| *value = Expr::literal("NULL"));
-            }
+            let can_prune = is_transparent(select);
+            let columns = select.columns.iter_mut().enumerate().filter(|_| can_prune);
+            let unused = columns.filter(|(index, _)| !used.contains(&ColumnId { relation: *id, index: *index }));
+            unused.for_each(|(_, value)| *value = Expr::literal("NULL"));
         }
         Input::Join { left, right, .. } => [left, right].into_iter().for_each(|side| prune_columns(side, used)),
         _ => {}
