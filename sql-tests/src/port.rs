@@ -4,7 +4,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 
-use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, socket_with, sockopt};
+use rustix::net::{AddressFamily, SocketType, bind, getsockname, socket, sockopt};
 
 /// Reserves a port. The kernel does not assign it as an ephemeral port, but a server can bind it
 /// explicitly.
@@ -16,7 +16,9 @@ pub struct Port {
 impl Port {
     /// One on the loopback interface.
     pub fn reserve() -> io::Result<Port> {
-        let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+        let socket = socket(AddressFamily::INET, SocketType::STREAM, None)?;
+        // macOS cannot set this flag when it creates the socket.
+        rustix::io::ioctl_fioclex(&socket)?;
         sockopt::set_socket_reuseaddr(&socket, true)?;
         bind(&socket, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
         Ok(Port { address: getsockname(&socket)?.try_into()?, _bound: socket })

@@ -69,7 +69,9 @@ pub fn run(context: &Context, config: Config) -> Result {
     // A signal must end the retries in order, even before any store is open.
     Stop::default().enter(|| Session::without_store(context))?;
     let limit = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+    // macOS has no hard limit, but refuses a soft one above its `OPEN_MAX` (setrlimit(2)).
+    let current = limit.maximum.or(limit.current.max(Some(10_240)));
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
         log(context, "error", "process", &format!("cannot raise the limit of open files: {error}"));
     }
     let (observers, matches) = (Observers::default(), list_matches(&config, &[]));

@@ -67,7 +67,8 @@ impl References {
         connections: usize,
         connect: impl FnOnce() -> T,
     ) -> (Option<References>, T) {
-        if !is_tested_version() {
+        // The counts of Apple's libc++ start at zero, which the experiment would not notice.
+        if cfg!(target_os = "macos") || !is_tested_version() {
             return (None, connect());
         }
         // The handle points to an object that holds a shared pointer to the instance.

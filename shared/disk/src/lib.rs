@@ -1,13 +1,13 @@
 //! The interface to the operating system: files, locks, shared memory, time, randomness and
 //! threads.
 //!
-//! [`os`] implements it for Linux, and holds all `unsafe` code of the storage layer. With the
-//! feature `sim`, the module `sim` implements it as a deterministic simulation for crash tests.
+//! [`os`] implements it for Linux and macOS, and holds all `unsafe` code of the storage layer. With
+//! the feature `sim`, the module `sim` implements it as a deterministic simulation for crash tests.
 
 #![warn(missing_docs)]
 
-#[cfg(not(target_os = "linux"))]
-compile_error!("Maniac supports only Linux. To port it, implement shared/disk/src/os for this system.");
+#[cfg(not(all(any(target_os = "linux", target_os = "macos"), target_pointer_width = "64")))]
+compile_error!("Maniac needs 64-bit Linux or macOS. On Windows, build and run it in WSL 2.");
 
 mod access;
 pub mod os;
@@ -119,6 +119,12 @@ pub trait Disk: Send + Sync {
     fn locks(&self, path: &Path) -> io::Result<Box<dyn Locks>>;
     /// Opens a directory or a file read-only. Only shared locks can be taken on it.
     fn shared_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>>;
+    /// Tests that locks and mappings behave as [`Locks`], [`Map`] and [`Words`] promise. It replaces
+    /// and removes the file `scratch`, which the caller must have to itself. `Unsupported` names
+    /// the promise that the file system breaks. A simulation needs no such test.
+    fn check_file_system(&self, _scratch: &Path) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Returns the wall-clock time, in milliseconds since the Unix epoch. It may jump.
     fn now_ms(&self) -> i64;
@@ -128,7 +134,8 @@ pub trait Disk: Send + Sync {
     fn sleep(&self, duration: Duration);
     /// Sleeps while the word has the value, at most for `timeout`; may return early.
     fn wait(&self, word: &AtomicU32, value: u32, timeout: Duration);
-    /// Wakes up to `count` threads, in any process, that wait on `word`.
+    /// Wakes up to `count` threads, in any process, that wait on `word`. The caller has changed
+    /// the word, so a system without futexes can poll it instead.
     fn wake(&self, word: &AtomicU32, count: u32);
     /// Returns 128 cryptographically secure random bits.
     fn random(&self) -> io::Result<u128>;

@@ -2,10 +2,27 @@
 //!
 //! The file is only a cache. It is rebuilt from the log after a reboot, in a copied directory, and
 //! if it is missing.
+//!
+//! # Memory ordering
+//!
+//! Every access to a word of `HEAD` is `SeqCst`, here and in the append lock and the write queue.
+//! All processes thus see one order of these accesses, on Arm as on x86-64, and each protocol only
+//! has to be right for all interleavings. The bytes of the log are not atomic. They are ordered
+//! against the words as follows:
+//!
+//! - An entry is written before `written` is stored, and is read after `written` or `visible` is
+//!   loaded. The store releases the bytes, and the load acquires them.
+//! - The next writer acquires them through the append lock.
+//! - A truncation is a sequence lock. The writer increments `truncations` and then overwrites the
+//!   entries; a reader reads entries and then loads `truncations` again. `SeqCst` does not order
+//!   plain accesses in these two directions, so `cut` and `truncations` each have a fence.
+//!
+//! No wake-up is lost: a waiter registers, loads its futex and then tests its condition, whereas
+//! a notifier changes the condition, increments the futex and then looks for waiters.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::Ordering::{Acquire, Release, SeqCst};
+use std::sync::atomic::{AtomicU32, AtomicU64, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -115,7 +132,7 @@ impl Head {
     /// Returns true if the words have this build's format, and name the given store and inode.
     pub(crate) fn belongs_to(&self, store: StoreId, inode: u64) -> bool {
         let (words, id) = (self.words(), store.halves());
-        let is = |word: &AtomicU64, value: u64| word.load(Acquire) == value;
+        let is = |word: &AtomicU64, value: u64| word.load(SeqCst) == value;
         is(&words.magic, MAGIC)
             && (is(&words.format, FORMAT) || is(&words.format, REPLICA_FORMAT))
             && (0..2).all(|n| is(&words.store[n], id[n]))
@@ -133,6 +150,7 @@ impl Head {
     ) -> Result<Head, LogError> {
         let path = head_path(dir);
         let temporary = dir.join("HEAD.new");
+        disk.check_file_system(&temporary).map_err(LogError::io(dir, "test its locks and mappings"))?;
         let file = disk
             .open(&temporary, Open::Replace)
             .and_then(|file| file.write_all_at(&[0; HEAD_BYTES], 0).map(|()| file))
@@ -178,11 +196,11 @@ impl Head {
 
     /// Returns the id of the boot in which the file was created.
     pub(crate) fn boot(&self) -> [u64; 2] {
-        self.words().boot.each_ref().map(|word| word.load(Acquire))
+        self.words().boot.each_ref().map(|word| word.load(SeqCst))
     }
 
     pub(crate) fn inode(&self) -> u64 {
-        self.words().inode.load(Acquire)
+        self.words().inode.load(SeqCst)
     }
 
     fn words(&self) -> &HeadWords {
@@ -196,33 +214,33 @@ impl Head {
 
     /// Returns the newest version that readers may see.
     pub fn visible(&self) -> Version {
-        Version(self.words().visible.load(Acquire))
+        Version(self.words().visible.load(SeqCst))
     }
 
     /// Returns the newest version that is completely written. It may still be truncated.
     pub fn written(&self) -> Version {
-        Version(self.words().written.load(Acquire))
+        Version(self.words().written.load(SeqCst))
     }
 
     /// Returns the newest version that is known to be synced.
     pub fn durable(&self) -> Version {
-        Version(self.words().durable.load(Acquire))
+        Version(self.words().durable.load(SeqCst))
     }
 
     /// Returns the end of the log. The fields are mutually consistent only under the append lock.
     pub fn end(&self) -> LogEnd {
         let words = self.words();
         LogEnd {
-            version: Version(words.written.load(Acquire)),
-            segment: Version(words.segment.load(Acquire)),
-            position: words.position.load(Acquire),
+            version: Version(words.written.load(SeqCst)),
+            segment: Version(words.segment.load(SeqCst)),
+            position: words.position.load(SeqCst),
         }
     }
 
     /// Returns true if an append is unfinished. Under the append lock, this means that it was
     /// interrupted.
     pub fn append_was_cut_short(&self) -> bool {
-        self.words().appending.load(Acquire) & APPENDING != 0
+        self.words().appending.load(SeqCst) & APPENDING != 0
     }
 
     pub(crate) fn begin_append(&self) {
@@ -231,7 +249,7 @@ impl Head {
 
     /// Returns true if `KEY` may have a newer data key than the active segment.
     pub(crate) fn is_rekeying(&self) -> bool {
-        self.words().appending.load(Acquire) & REKEYING != 0
+        self.words().appending.load(SeqCst) & REKEYING != 0
     }
 
     /// The caller holds the append lock.
@@ -247,7 +265,7 @@ impl Head {
     /// Returns true if the log is a copy of a node's log that has not run as a node since, and its
     /// entries after the visible version may have been acknowledged.
     pub fn is_unconfirmed(&self) -> bool {
-        self.words().appending.load(Acquire) & UNCONFIRMED != 0
+        self.words().appending.load(SeqCst) & UNCONFIRMED != 0
     }
 
     /// Records that the cluster decides again which entries are committed.
@@ -260,20 +278,22 @@ impl Head {
     /// Records that the log is written up to `end`, and that no append is in progress.
     pub(crate) fn end_append(&self, end: LogEnd) {
         let words = self.writable_words();
-        words.segment.store(end.segment.0, Relaxed);
-        words.position.store(end.position, Relaxed);
-        words.written.store(end.version.0, Release);
+        words.segment.store(end.segment.0, SeqCst);
+        words.position.store(end.position, SeqCst);
+        words.written.store(end.version.0, SeqCst);
         words.appending.fetch_and(!APPENDING, SeqCst);
     }
 
     /// Records that all entries up to `version` are synced.
     pub(crate) fn set_durable(&self, version: Version) {
         assert!(version <= self.written(), "durable {version} beyond written {}", self.written());
-        self.writable_words().durable.fetch_max(version.0, AcqRel);
+        self.writable_words().durable.fetch_max(version.0, SeqCst);
     }
 
     /// Returns the current truncation count.
     pub fn truncations(&self) -> TruncationCount {
+        // A reader that has seen an overwritten byte must also see the new count.
+        fence(Acquire);
         TruncationCount(self.words().truncations.load(SeqCst))
     }
 
@@ -295,11 +315,13 @@ impl Head {
         let kept = if end.version < self.written() { end.version } else { self.visible() };
         words.cuts[truncations as usize % CUTS].store(kept.0, SeqCst);
         words.truncations.store(truncations + 1, SeqCst);
+        // No byte may be overwritten before the new count is visible.
+        fence(Release);
         words.full.fetch_min(end.version.0, SeqCst);
         words.durable.fetch_min(end.version.0, SeqCst);
-        words.segment.store(end.segment.0, Relaxed);
-        words.position.store(end.position, Relaxed);
-        words.written.store(end.version.0, Release);
+        words.segment.store(end.segment.0, SeqCst);
+        words.position.store(end.position, SeqCst);
+        words.written.store(end.version.0, SeqCst);
     }
 
     /// Returns the newest version that was written with `Durability::Full`.
@@ -334,7 +356,7 @@ impl Head {
 
     /// Returns true if the log belongs to a cluster.
     pub fn is_replica(&self) -> bool {
-        self.words().format.load(Acquire) == REPLICA_FORMAT
+        self.words().format.load(SeqCst) == REPLICA_FORMAT
     }
 
     pub(crate) fn set_replica(&self) {
@@ -459,22 +481,22 @@ fn is_this_boot(disk: &dyn Disk, boot: &[u64]) -> bool {
 fn fill(words: &HeadWords, boot: [u64; 2], store: StoreId, inode: u64, end: LogEnd, committed: Option<Committed>) {
     let id = store.halves();
     for n in 0..2 {
-        words.store[n].store(id[n], Relaxed);
-        words.boot[n].store(boot[n], Relaxed);
+        words.store[n].store(id[n], SeqCst);
+        words.boot[n].store(boot[n], SeqCst);
     }
-    words.format.store(if committed.is_some() { REPLICA_FORMAT } else { FORMAT }, Relaxed);
-    words.inode.store(inode, Relaxed);
-    words.segment.store(end.segment.0, Relaxed);
-    words.position.store(end.position, Relaxed);
+    words.format.store(if committed.is_some() { REPLICA_FORMAT } else { FORMAT }, SeqCst);
+    words.inode.store(inode, SeqCst);
+    words.segment.store(end.segment.0, SeqCst);
+    words.position.store(end.position, SeqCst);
     for word in [&words.written, &words.durable] {
-        word.store(end.version.0, Relaxed);
+        word.store(end.version.0, SeqCst);
     }
     let visible = committed.map_or(end.version, |committed| committed.version.min(end.version));
-    words.visible.store(visible.0, Relaxed);
+    words.visible.store(visible.0, SeqCst);
     if visible < end.version && committed.is_some_and(|committed| committed.unconfirmed) {
-        words.appending.store(UNCONFIRMED, Relaxed);
+        words.appending.store(UNCONFIRMED, SeqCst);
     }
-    words.magic.store(MAGIC, Release);
+    words.magic.store(MAGIC, SeqCst);
 }
 
 fn head_path(dir: &Path) -> PathBuf {

@@ -8,7 +8,8 @@ use crate::segment::Segment;
 
 const BUFFER_BYTES: u64 = 64 << 10;
 
-/// The page size of the kernel's cache, which is the unit in which files are copied.
+/// The smallest unit in which files are copied. Larger memory pages are multiples of it, so their
+/// boundaries are among those that are tested.
 const PAGE: u64 = 4096;
 
 impl Segment {

@@ -12,8 +12,10 @@ use maniac_model::sql::{Sql, sql};
 
 #[cfg(target_arch = "x86_64")]
 type LongDouble = rustc_apfloat::ieee::X87DoubleExtended;
-#[cfg(not(target_arch = "x86_64"))]
+#[cfg(all(target_arch = "aarch64", target_os = "linux"))]
 type LongDouble = rustc_apfloat::ieee::Quad;
+#[cfg(all(target_arch = "aarch64", target_os = "macos"))]
+type LongDouble = Double;
 
 /// The SQL function `_maniac_average(sum, count)`. The sum is text, which carries its scale.
 pub static AVERAGE: NumberFunction = NumberFunction { name: "_maniac_average", compute: average };

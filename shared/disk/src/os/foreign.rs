@@ -14,8 +14,8 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 
+use super::facilities::IsolatedFile;
 use super::fork::ForkSafeFile;
-use super::isolated::IsolatedFile;
 use super::lock::{LockMode, Op, conflicting_lock, lock_bytes, unlock_all};
 
 const MAX_PARKED: usize = 64;

@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, IntoRawFd, RawFd};
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering::SeqCst};
 use std::sync::{Mutex, PoisonError};
 
@@ -29,7 +29,7 @@ extern "C" fn in_parent() {
     FINISHED.fetch_add(1, SeqCst);
 }
 
-/// Runs in the child. It must be async-signal-safe, so it uses only atomics and `dup3`.
+/// Runs in the child. It must be async-signal-safe, so it uses only atomics, `dup2` and `fcntl`.
 extern "C" fn in_child() {
     FORKS.fetch_add(1, SeqCst);
     FINISHED.store(BEGUN.load(SeqCst), SeqCst);
@@ -39,9 +39,11 @@ extern "C" fn in_child() {
         if fd != NONE {
             // SAFETY: both descriptors are open. The placeholder is never closed, and `fd` is
             // removed from the list before it is closed.
-            while unsafe { libc::dup3(placeholder, fd, libc::O_CLOEXEC) } == -1
+            while unsafe { libc::dup2(placeholder, fd) } == -1
                 && matches!(io::Error::last_os_error().raw_os_error(), Some(libc::EINTR | libc::EBUSY))
             {}
+            // SAFETY: as above. The child has no other thread that could execute a program before.
+            unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
         }
     }
 }
@@ -51,12 +53,7 @@ fn watch() -> io::Result<()> {
     static WATCHED: Mutex<bool> = Mutex::new(false);
     let mut watched = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
     if !*watched {
-        // SAFETY: the call accesses no memory.
-        let placeholder = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
-        if placeholder == -1 {
-            return Err(io::Error::last_os_error());
-        }
-        PLACEHOLDER.store(placeholder, SeqCst);
+        PLACEHOLDER.store(io::pipe()?.0.into_raw_fd(), SeqCst);
         // SAFETY: the handlers are async-signal-safe. The extensions are never unloaded, and libc
         // unregisters the handlers of a library that is.
         match unsafe { libc::pthread_atfork(Some(before), Some(in_parent), Some(in_child)) } {

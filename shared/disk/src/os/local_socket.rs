@@ -1,24 +1,25 @@
 //! Stream sockets between the processes of one user.
-//!
-//! The sockets are in Linux's abstract namespace, so they leave no file behind. That namespace has
-//! no permissions, so both ends check the user of their peer.
 
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use rustix::net::sockopt::{Timeout, set_socket_timeout};
-use rustix::net::{AddressFamily, Shutdown, SocketAddrUnix, SocketFlags, SocketType};
-use rustix::process::geteuid;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use socket2::{Domain, SockRef, Socket, Type};
 
+use super::facilities::SocketName;
 use super::fork::ForkSafeFile;
 
 /// A connection to another process of this user.
 pub type LocalStream = UnixStream;
 
 /// A listening socket, which holds its name until it is dropped. Forked children do not inherit it.
-pub struct LocalListener(ForkSafeFile);
+pub struct LocalListener {
+    name: SocketName,
+    socket: ForkSafeFile,
+    timeout: Timespec,
+}
 
 impl LocalListener {
     /// Listens under a name of at most 90 bytes. Each `accept` waits for at most `timeout`.
@@ -26,28 +27,25 @@ impl LocalListener {
     /// # Errors
     /// Returns `AddrInUse` if another socket has the name.
     pub fn bind(name: &str, timeout: Duration) -> io::Result<LocalListener> {
-        let create = || {
-            Ok(rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?.into())
-        };
-        let listener = ForkSafeFile::open(create, drop)?;
-        rustix::net::bind(listener.file(), &address(name)?)?;
-        rustix::net::listen(listener.file(), libc::SOMAXCONN)?;
-        set_socket_timeout(listener.file(), Timeout::Recv, Some(timeout))?;
-        Ok(LocalListener(listener))
+        let socket = ForkSafeFile::open(|| Ok(OwnedFd::from(nonblocking_socket()?).into()), drop)?;
+        let name = SocketName::bind(&SockRef::from(socket.file()), name)?;
+        SockRef::from(socket.file()).listen(libc::SOMAXCONN)?;
+        Ok(LocalListener { name, socket, timeout: timeout.try_into().map_err(io::Error::other)? })
     }
 
     /// Waits for a connection.
     ///
     /// # Errors
-    /// Fails at the timeout, after `shut_down`, and if the peer belongs to another user.
+    /// `WouldBlock` at the timeout, and `PermissionDenied` if the peer belongs to another user.
     pub fn accept(&self) -> io::Result<LocalStream> {
-        check_peer(rustix::net::accept_with(self.0.file(), SocketFlags::CLOEXEC)?.into())
+        poll(&mut [PollFd::new(self.socket.file(), PollFlags::IN)], Some(&self.timeout))?;
+        into_stream(SockRef::from(self.socket.file()).accept()?.0)
     }
 
-    /// Refuses further connections, and wakes a thread that waits in `accept`.
+    /// Refuses further connections. A waiting `accept` fails, or returns a closed connection.
     pub fn shut_down(&self) {
         // If this fails, `accept` returns at its timeout.
-        let _ = rustix::net::shutdown(self.0.file(), Shutdown::Both);
+        let _ = self.name.withdraw(&SockRef::from(self.socket.file()));
     }
 }
 
@@ -56,27 +54,19 @@ impl LocalListener {
 /// # Errors
 /// Fails if no process of this user listens under the name, or if its backlog is full.
 pub fn connect_local(name: &str) -> io::Result<LocalStream> {
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
-    rustix::net::connect(&socket, &address(name)?)?;
-    let stream = UnixStream::from(socket);
-    stream.set_nonblocking(false)?;
-    check_peer(stream)
-}
-
-fn address(name: &str) -> io::Result<SocketAddrUnix> {
-    Ok(SocketAddrUnix::new_abstract_name(format!("{name}/{}", geteuid().as_raw()).as_bytes())?)
-}
-
-/// A peer in another container has the process id 0, which rustix's credentials cannot hold.
-fn check_peer(stream: UnixStream) -> io::Result<UnixStream> {
-    let (mut peer, mut size) = (libc::ucred { pid: 0, uid: 0, gid: 0 }, size_of::<libc::ucred>() as libc::socklen_t);
-    // SAFETY: the socket is open, and `peer` has `size` bytes.
-    match unsafe {
-        libc::getsockopt(stream.as_raw_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, (&raw mut peer).cast(), &mut size)
-    } {
-        0 if peer.uid == geteuid().as_raw() => Ok(stream),
-        0 => Err(io::ErrorKind::PermissionDenied.into()),
-        _ => Err(io::Error::last_os_error()),
+    let socket = nonblocking_socket()?;
+    match socket.connect(&SocketName::address(name)?) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(io::ErrorKind::ConnectionRefused.into()),
+        connected => connected.and_then(|()| into_stream(socket)),
     }
+}
+
+fn nonblocking_socket() -> io::Result<Socket> {
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.set_nonblocking(true).map(|()| socket)
+}
+
+fn into_stream(socket: Socket) -> io::Result<LocalStream> {
+    SocketName::check_peer(&socket)?;
+    socket.set_nonblocking(false).map(|()| OwnedFd::from(socket).into())
 }

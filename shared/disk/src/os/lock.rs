@@ -1,5 +1,4 @@
-//! Byte-range locks: Linux open-file-description locks, which belong to a handle and not to a
-//! process.
+//! Byte-range locks: open-file-description locks, which belong to a handle and not to a process.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -113,7 +112,7 @@ pub(super) fn conflicting_lock(fd: RawFd, bytes: Range<u64>) -> io::Result<Optio
     let mut lock = range(libc::F_WRLCK, bytes.start as i64, (bytes.end - bytes.start) as i64);
     // SAFETY: `lock` is a whole `flock` that outlives the call, which writes to nothing else.
     match unsafe { libc::fcntl(fd, libc::F_OFD_GETLK, &mut lock) } {
-        0 => Ok(match i32::from(lock.l_type) {
+        0 => Ok(match lock.l_type as _ {
             libc::F_RDLCK => Some(LockMode::Shared),
             libc::F_WRLCK => Some(LockMode::Exclusive),
             _ => None,
@@ -122,6 +121,7 @@ pub(super) fn conflicting_lock(fd: RawFd, bytes: Range<u64>) -> io::Result<Optio
     }
 }
 
-fn range(kind: i32, start: i64, length: i64) -> libc::flock {
-    libc::flock { l_type: kind as _, l_whence: libc::SEEK_SET as _, l_start: start, l_len: length, l_pid: 0 }
+/// The constants for a lock's type are `int` on Linux, and `short` on macOS.
+pub(super) fn range(kind: impl Into<i32>, start: i64, length: i64) -> libc::flock {
+    libc::flock { l_type: kind.into() as _, l_whence: libc::SEEK_SET as _, l_start: start, l_len: length, l_pid: 0 }
 }

@@ -65,8 +65,7 @@ impl Words for WordMap {
     fn get(&self) -> &HeadWords {
         // SAFETY: the mapping is page-aligned, has HEAD_BYTES bytes, lives as long as `self`, and
         // every access to it is atomic. A read-only mapping is only loaded from: `Head` refuses to
-        // store through it. Loads of any ordering are plain ones on the processors that Maniac is
-        // built for, x86-64 and AArch64.
+        // store through it. On x86-64 and AArch64, an atomic load of any ordering never writes.
         unsafe { &*self.0.as_ptr().cast::<HeadWords>() }
     }
 }

@@ -1,10 +1,20 @@
-//! All code that is specific to Linux. `tools/test_portability.py` keeps it out of other modules.
+//! All code that depends on the operating system. `tools/test_portability.py` keeps it out of other
+//! modules.
+//!
+//! Most of it is POSIX, with open-file-description locks. Two modules have two implementations:
+//!
+//! | module | Linux | Linux with the feature `portable` | macOS |
+//! |---|---|---|---|
+//! | `facilities` | `linux_facilities/` | `portable/` | `portable/` |
+//! | `system` | `linux.rs` | `linux.rs` | `macos.rs` |
 
 #![allow(unsafe_code)]
 
+#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "linux_facilities/mod.rs")]
+#[cfg_attr(any(target_os = "macos", feature = "portable"), path = "portable/mod.rs")]
+mod facilities;
 mod foreign;
 mod fork;
-mod isolated;
 mod local_socket;
 mod lock;
 mod map;
@@ -12,42 +22,39 @@ mod new_file;
 mod notify;
 mod paths;
 mod permissions;
+mod probe;
 mod process;
 mod reopen_guard;
 mod signal;
-mod socket_wait;
+#[cfg_attr(target_os = "linux", path = "linux.rs")]
+#[cfg_attr(target_os = "macos", path = "macos.rs")]
+mod system;
 
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions, Permissions};
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU32;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{FallocateFlags, fallocate};
-use rustix::thread::futex;
-
 use crate::{Access, Disk, File, Locks, Map, Open, Space, Stat, Words};
 
+pub use facilities::{ChangeQueue, SocketWait, end_with_parent, prefer_for_oom_kill, shorten_time_slice};
 pub use foreign::ForeignFile;
 pub use local_socket::{LocalListener, LocalStream, connect_local};
 pub use lock::LockMode;
 pub use new_file::NewFile;
-pub use notify::{Change, ChangeQueue, Interest, WatchId};
+pub use notify::{Change, Interest, WatchId};
 pub use paths::{cache_directory, copy_permissions, lock_whole_file, path_from_bytes, read_user_file};
 pub use permissions::{
     access_for_copy, blocked_bits, hand_over, inherit_owner, is_exposed, limit_by_directories, process_access, restrict,
 };
-pub use process::{
-    ThreadClock, at_exit, duplicate_stderr, end_with_parent, find_symbol, host_id, is_main_thread,
-    lower_thread_priority, peek, prefer_for_oom_kill, process_start_time, shorten_time_slice, thread_cpu_time,
-};
+pub use process::{at_exit, duplicate_stderr, find_symbol, peek, thread_cpu_time};
 pub use reopen_guard::ReopenGuard;
 pub use signal::ignore_broken_pipes;
-pub use socket_wait::{SocketWait, thread_id};
+pub use system::{ThreadClock, is_main_thread, lower_thread_priority, process_start_time, thread_id};
 
 /// The [`Disk`] of the real operating system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -134,6 +141,10 @@ impl Disk for Os {
         Ok(Box::new(lock::LockFile::open_read_only(path)?))
     }
 
+    fn check_file_system(&self, scratch: &Path) -> io::Result<()> {
+        probe::check_file_system(self, scratch)
+    }
+
     fn now_ms(&self) -> i64 {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
     }
@@ -150,17 +161,11 @@ impl Disk for Os {
     }
 
     fn wait(&self, word: &AtomicU32, value: u32, timeout: Duration) {
-        let timeout = futex::Timespec {
-            tv_sec: timeout.as_secs().min(i64::MAX as u64) as i64,
-            tv_nsec: i64::from(timeout.subsec_nanos()) as _,
-        };
-        // After any error (timeout, interrupt, changed value), the caller checks again.
-        let _ = futex::wait(word, futex::Flags::empty(), value, Some(&timeout));
+        facilities::wait(word, value, timeout);
     }
 
     fn wake(&self, word: &AtomicU32, count: u32) {
-        // If this fails, the waiters wake up at their timeouts.
-        let _ = futex::wake(word, futex::Flags::empty(), count);
+        facilities::wake(word, count);
     }
 
     fn random(&self) -> io::Result<u128> {
@@ -170,7 +175,7 @@ impl Disk for Os {
     }
 
     fn boot(&self) -> [u64; 2] {
-        let hex: String = process::boot_id().chars().filter(char::is_ascii_hexdigit).collect();
+        let hex: String = system::boot_id().chars().filter(char::is_ascii_hexdigit).collect();
         let half = |range: Range<usize>| hex.get(range).and_then(|h| u64::from_str_radix(h, 16).ok()).unwrap_or(0);
         [half(0..16), half(16..32)]
     }
@@ -184,8 +189,12 @@ impl Disk for Os {
     }
 }
 
-/// A bulk write starts the writeback after each window of this size.
-const WRITEBACK_BYTES: u64 = 4 << 20;
+/// Returns the host name and the boot id, separated by a space. An unknown part is empty.
+///
+/// The boot id distinguishes machines of the same name, and reboots of one machine.
+pub fn host_id() -> String {
+    format!("{} {}", rustix::system::uname().nodename().to_string_lossy(), system::boot_id())
+}
 
 fn stat(meta: fs::Metadata) -> Stat {
     let changed_ns = i128::from(meta.ctime()) * 1_000_000_000 + i128::from(meta.ctime_nsec());
@@ -204,20 +213,7 @@ impl File for fs::File {
 
     fn write_bulk_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         FileExt::write_all_at(self, bytes, offset)?;
-        let windows = (offset + bytes.len() as u64) / WRITEBACK_BYTES;
-        if windows == offset / WRITEBACK_BYTES {
-            return Ok(());
-        }
-        // Wait for the previous window, and start this one. An error is reported only once, so the
-        // later fsync would miss it.
-        let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
-        // SAFETY: the descriptor is open, and the call takes no pointers.
-        match unsafe { libc::sync_file_range(self.as_raw_fd(), 0, (windows * WRITEBACK_BYTES) as i64, flags) } {
-            0 => Ok(()),
-            _ => Some(io::Error::last_os_error())
-                .filter(|error| error.kind() != io::ErrorKind::Unsupported)
-                .map_or(Ok(()), Err),
-        }
+        facilities::start_writeback(self, offset..offset + bytes.len() as u64)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -233,8 +229,7 @@ impl File for fs::File {
     }
 
     fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        Ok(fallocate(self, flags, range.start, range.end - range.start)?)
+        system::punch_hole(self, range)
     }
 
     fn allocated_bytes(&self) -> io::Result<u64> {

@@ -1,22 +1,8 @@
-//! Reports changes to files, with inotify(7).
-
-use std::ffi::OsStr;
-use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
-use std::time::Duration;
-
-use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
-use rustix::io::Errno;
-
-/// An event is four 32-bit words (watch, mask, cookie, length) and a name that is padded with NULs.
-const EVENT_HEADER: usize = 16;
-const MAX_EVENT: usize = EVENT_HEADER + 256;
+//! The vocabulary of a [`ChangeQueue`](super::ChangeQueue).
 
 /// Identifies a watched file or directory in its queue. Two paths of one file have the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct WatchId(i32);
+pub struct WatchId(pub(super) i32);
 
 /// The changes that a watch reports.
 #[derive(Clone, Copy, Debug)]
@@ -42,77 +28,4 @@ pub enum Change {
     Written,
     /// A descriptor that was open for writing was closed.
     Closed,
-}
-
-/// An ordered queue of changes. Consecutive equal changes are reported as one.
-pub struct ChangeQueue(OwnedFd);
-
-impl ChangeQueue {
-    /// Creates a queue without watches.
-    ///
-    /// # Errors
-    /// Fails if the user has reached `fs.inotify.max_user_instances`.
-    pub fn new() -> io::Result<ChangeQueue> {
-        Ok(ChangeQueue(inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?))
-    }
-
-    /// Starts watching a path.
-    ///
-    /// # Errors
-    /// Fails if the path is unreadable, or the user has reached `fs.inotify.max_user_watches`.
-    pub fn watch(&self, path: &Path, interest: Interest) -> io::Result<WatchId> {
-        let names = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE;
-        let flags = match interest {
-            Interest::All => names | WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE | WatchFlags::EXCL_UNLINK,
-            Interest::Creations => WatchFlags::CREATE,
-            Interest::Closes => WatchFlags::CLOSE_WRITE,
-        };
-        // Replacing the mask of an existing watch would clear it briefly, and lose changes.
-        Ok(WatchId(inotify::add_watch(&self.0, path, flags | WatchFlags::MASK_ADD)?))
-    }
-
-    /// Stops watching.
-    pub fn unwatch(&self, watch: WatchId) {
-        // The kernel has already removed the watch of a deleted file.
-        let _ = inotify::remove_watch(&self.0, watch.0);
-    }
-
-    /// Passes each queued change to `visit` with the file's name, without waiting. Returns false if
-    /// later changes have been lost, as when the queue has overflowed.
-    pub fn read(&self, mut visit: impl FnMut(WatchId, &OsStr, Change)) -> bool {
-        let (mut buffer, mut is_complete) = ([0; 4096], true);
-        loop {
-            let length = match rustix::io::read(&self.0, &mut buffer) {
-                Ok(length) => length,
-                Err(error) => return is_complete && error == Errno::AGAIN,
-            };
-            let mut rest = &buffer[..length];
-            while let Some((header, tail)) = rest.split_first_chunk::<EVENT_HEADER>() {
-                let [watch, mask, _, padded] = std::array::from_fn(|n| u32::from_ne_bytes(header.as_chunks().0[n]));
-                let name = tail[..padded as usize].split(|byte| *byte == 0).next().unwrap_or_default();
-                rest = &tail[padded as usize..];
-                is_complete &= mask & libc::IN_Q_OVERFLOW == 0;
-                let change = match mask & libc::IN_ALL_EVENTS {
-                    _ if !is_complete => continue,
-                    libc::IN_CREATE => Change::Created,
-                    libc::IN_DELETE => Change::Removed,
-                    libc::IN_MOVED_FROM | libc::IN_MOVED_TO => Change::Renamed,
-                    libc::IN_MODIFY => Change::Written,
-                    libc::IN_CLOSE_WRITE => Change::Closed,
-                    _ => continue,
-                };
-                visit(WatchId(watch as i32), OsStr::from_bytes(name), change);
-            }
-            if length + MAX_EVENT <= buffer.len() {
-                return is_complete;
-            }
-        }
-    }
-
-    /// Sleeps until one of the queues has a change, or `timeout` expires. It may return early.
-    pub fn wait<const N: usize>(queues: [&ChangeQueue; N], timeout: Option<Duration>) {
-        let mut polled = queues.map(|queue| libc::pollfd { fd: queue.0.as_raw_fd(), events: libc::POLLIN, revents: 0 });
-        // SAFETY: the array has `N` elements, and outlives the call.
-        unsafe { libc::poll(polled.as_mut_ptr(), N as _, timeout.map_or(-1, |timeout| timeout.as_millis() as _)) };
-    }
 }

@@ -5,12 +5,15 @@
 //! the mirror still commits. An open-file-description lock does conflict with DuckDB's lock, and
 //! makes that open fail. See docs/design/073-closed-instances.md.
 
-use std::fs::{self, Metadata};
-use std::os::fd::RawFd;
+use std::fs::{self, File, Metadata};
+use std::mem::ManuallyDrop;
+use std::os::fd::{FromRawFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use parking_lot::Mutex;
+
+use super::system::DESCRIPTORS;
 
 /// The locked byte, far beyond the end of any file.
 const BYTE: i64 = 1 << 62;
@@ -57,14 +60,17 @@ fn id(metadata: &Metadata) -> FileId {
 /// Finds DuckDB's descriptors of a file. Closing a descriptor of our own would release DuckDB's
 /// lock.
 fn descriptors(file: FileId) -> impl Iterator<Item = RawFd> {
-    let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    open.filter(move |entry| entry.path().metadata().is_ok_and(|metadata| id(&metadata) == file))
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+    let open = fs::read_dir(DESCRIPTORS).into_iter().flatten().flatten();
+    open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(move |descriptor| {
+        // SAFETY: the file is neither closed nor changed. A closed descriptor causes an error only.
+        let open = ManuallyDrop::new(unsafe { File::from_raw_fd(*descriptor) });
+        open.metadata().is_ok_and(|metadata| id(&metadata) == file)
+    })
 }
 
 /// Failures are ignored: on a file system without locks, DuckDB has none either.
-fn lock(descriptor: RawFd, command: libc::c_int, kind: libc::c_int) {
-    let range = libc::flock { l_type: kind as _, l_whence: libc::SEEK_SET as _, l_start: BYTE, l_len: 1, l_pid: 0 };
+fn lock(descriptor: RawFd, command: libc::c_int, kind: impl Into<i32>) {
+    let range = super::lock::range(kind, BYTE, 1);
     // SAFETY: `range` outlives the call. A descriptor that was closed meanwhile causes an error
     // only.
     unsafe { libc::fcntl(descriptor, command, &range) };

@@ -110,7 +110,9 @@ impl FileEvents {
             match Subscription::new(self.database(), &self.status_file, self.waker.clone()) {
                 Ok(subscription) => self.subscription = Some((subscription, identity)),
                 Err(error) if self.is_reported != Some(false) => {
-                    tracing::warn!(file = %self.database().display(), %error, "cannot watch the file with inotify");
+                    if error.kind() != std::io::ErrorKind::Unsupported {
+                        tracing::warn!(file = %self.database().display(), %error, "cannot watch the file with inotify");
+                    }
                     (self.subscription, self.is_reported) = (None, Some(false));
                 }
                 Err(_) => self.subscription = None,

@@ -177,6 +177,10 @@ impl Disk for PartialDisk {
         self.local().shared_locks(path)
     }
 
+    fn check_file_system(&self, scratch: &Path) -> io::Result<()> {
+        self.local().check_file_system(scratch)
+    }
+
     fn now_ms(&self) -> i64 {
         self.local().now_ms()
     }

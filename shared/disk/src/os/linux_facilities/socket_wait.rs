@@ -3,22 +3,17 @@
 use std::ffi::{CStr, c_void};
 use std::fs;
 
-use super::process::peek;
+use crate::os::peek;
 
 #[cfg(target_arch = "x86_64")]
 const POLL: libc::c_long = libc::SYS_poll;
 #[cfg(not(target_arch = "x86_64"))]
 const POLL: libc::c_long = libc::SYS_ppoll;
 
-/// Returns the kernel's id of the calling thread.
-pub fn thread_id() -> u32 {
-    rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs()
-}
-
 /// One uninterrupted wait. Two observations are equal only if the thread has not woken in between.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SocketWait {
-    /// The waiting thread; see [`thread_id`].
+    /// The waiting thread; see [`crate::os::thread_id`].
     pub thread: u32,
     /// The address to which the socket is connected or connecting, as opaque bytes.
     pub peer: Vec<u8>,

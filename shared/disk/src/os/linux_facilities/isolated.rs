@@ -12,7 +12,7 @@ use std::sync::mpsc;
 
 use parking_lot::Mutex;
 
-use super::fork::forks;
+use crate::os::fork::forks;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -63,7 +63,7 @@ impl Table {
 
 /// A read-only file that can be closed without releasing the POSIX locks of the process. Each
 /// operation costs two context switches.
-pub(super) struct IsolatedFile {
+pub struct IsolatedFile {
     table: Table,
     descriptor: RawFd,
 }

@@ -1,0 +1,75 @@
+//! The calls that POSIX lacks, as Linux has them. `macos.rs` has the same items.
+
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::time::Duration;
+
+use rustix::fs::{FallocateFlags, fallocate};
+
+/// The directory that lists the descriptors of this process.
+pub const DESCRIPTORS: &str = "/proc/self/fd";
+
+/// At this nice value, a thread gets a third of the CPU time of a competing thread (sched(7)).
+const NICE: i32 = 5;
+
+/// Permanently lowers the scheduling priority of the calling thread. Failures are ignored.
+pub fn lower_thread_priority() {
+    // SAFETY: none of the calls accesses memory.
+    unsafe {
+        let thread = libc::gettid() as libc::id_t;
+        libc::setpriority(libc::PRIO_PROCESS, thread, libc::getpriority(libc::PRIO_PROCESS, thread) + NICE);
+    }
+}
+
+/// Returns the kernel's id of the calling thread.
+pub fn thread_id() -> u32 {
+    rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs()
+}
+
+/// The CPU clock of one thread, which other threads of the process can read.
+#[derive(Clone, Copy)]
+pub struct ThreadClock(libc::clockid_t);
+
+impl ThreadClock {
+    /// Returns the clock of the calling thread, if the system has one.
+    pub fn current() -> Option<ThreadClock> {
+        let mut clock = 0;
+        // SAFETY: the thread exists, and `clock` outlives the call.
+        (unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &raw mut clock) } == 0)
+            .then_some(ThreadClock(clock))
+    }
+
+    /// Returns the CPU time that the thread has used, or `None` after it has ended.
+    pub fn read(self) -> Option<Duration> {
+        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        // SAFETY: the kernel validates the clock, and `time` outlives the call.
+        (unsafe { libc::clock_gettime(self.0, &raw mut time) } == 0)
+            .then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
+    }
+}
+
+/// Returns true if the calling thread is the main thread of the process.
+pub fn is_main_thread() -> bool {
+    thread_id() == std::process::id()
+}
+
+/// Returns the start time of a process, in clock ticks since boot. Returns `None` if the process
+/// does not exist or is a zombie.
+pub fn process_start_time(process: u32) -> Option<u64> {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // Fields are numbered as in proc_pid_stat(5). The second is the command name, in parentheses,
+    // and may contain any character.
+    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    let [state, threads, started] = [3, 20, 22].map(|number| fields.get(number - 3).copied());
+    started.filter(|_| (state, threads) != (Some("Z"), Some("1")))?.parse().ok()
+}
+
+/// Returns a UUID that changes at each reboot, or an empty string if it is unknown.
+pub fn boot_id() -> String {
+    fs::read_to_string("/proc/sys/kernel/random/boot_id").map(|text| text.trim().to_string()).unwrap_or_default()
+}
+
+pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
+    Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, range.start, range.end - range.start)?)
+}

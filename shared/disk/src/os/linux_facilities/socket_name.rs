@@ -1,0 +1,40 @@
+//! Names local sockets in Linux's abstract namespace, so that they leave no file behind.
+//!
+//! That namespace has no permissions, so both ends check the user of their peer.
+
+use std::io;
+use std::net::Shutdown;
+use std::os::fd::AsRawFd;
+
+use rustix::process::geteuid;
+use socket2::{SockAddr, Socket};
+
+/// The name of a listening socket. It ends when the socket is closed.
+pub struct SocketName;
+
+impl SocketName {
+    pub fn address(name: &str) -> io::Result<SockAddr> {
+        SockAddr::unix(format!("\0{name}/{}", geteuid().as_raw()))
+    }
+
+    pub fn bind(socket: &Socket, name: &str) -> io::Result<SocketName> {
+        socket.bind(&SocketName::address(name)?).map(|()| SocketName)
+    }
+
+    /// Refuses further connections, and wakes a thread that polls the socket.
+    pub fn withdraw(&self, socket: &Socket) -> io::Result<()> {
+        socket.shutdown(Shutdown::Both)
+    }
+
+    /// A peer in another container has the process id 0, which rustix's credentials cannot hold.
+    pub fn check_peer(socket: &Socket) -> io::Result<()> {
+        let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
+        let (buffer, mut size) = ((&raw mut peer).cast(), size_of::<libc::ucred>() as libc::socklen_t);
+        // SAFETY: the socket is open, and `peer` has `size` bytes.
+        match unsafe { libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, buffer, &mut size) } {
+            0 if peer.uid == geteuid().as_raw() => Ok(()),
+            0 => Err(io::ErrorKind::PermissionDenied.into()),
+            _ => Err(io::Error::last_os_error()),
+        }
+    }
+}
