@@ -82,3 +82,64 @@ fn processes_with_and_without_the_boot_id_share_a_store() {
         assert_eq!(writers[hidden_from].text(ROWS), "1|2|3|4|5|6");
     }
 }
+
+/// Imitates a file system with one fault, which `FAULT` selects.
+const FAULTY_FILE_SYSTEM: &str = r#"
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+int faulty(int fd, int command, void *argument) __asm__("fcntl");
+int faulty(int fd, int command, void *argument) {
+    struct stat file;
+    if (command >= F_OFD_GETLK && command <= F_OFD_SETLKW) {
+        if (FAULT == 0) command += F_GETLK - F_OFD_GETLK;
+        if (FAULT == 1 && !fstat(fd, &file) && S_ISDIR(file.st_mode) && command != F_OFD_GETLK) return 0;
+    }
+    return syscall(SYS_fcntl, fd, command, argument);
+}
+void *mmap64(void *at, size_t length, int access, int flags, int fd, off64_t offset) {
+    if (FAULT == 2 && fd >= 0 && !(access & PROT_WRITE)) fd = -1, flags |= MAP_ANONYMOUS;
+    if (FAULT == 3 && fd >= 0 && access & PROT_WRITE) flags = MAP_PRIVATE;
+    return (void *)syscall(SYS_mmap, at, length, access, flags, fd, offset);
+}
+"#;
+
+#[test]
+fn a_file_system_with_other_locks_or_mappings_is_refused() {
+    let needs = ["belong to a descriptor", "locks on directories", "show later writes", "shared memory"];
+    for (fault, need) in needs.into_iter().enumerate() {
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
+        fs::write(directory.join("fault.c"), FAULTY_FILE_SYSTEM).unwrap();
+        let compile = ["-shared", "-fPIC", &format!("-DFAULT={fault}"), "-o", "fault.so", "fault.c"];
+        assert!(Command::new("cc").args(compile).current_dir(directory).status().unwrap().success());
+        let mut refused = session(directory);
+        refused.set_variable("LD_PRELOAD", "./fault.so");
+        let error = refused.open(STORE).expect_err(need).to_string();
+        assert!(error.contains(need) && error.contains("shop.maniac") && error.contains("local disk"), "{error}");
+        assert_eq!(writer(directory).text(ROWS), "1");
+    }
+}
+
+#[test]
+fn a_reader_closes_the_segments_that_another_process_has_pruned() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut writer, mut reader) = (writer(directory.path()), session(directory.path()));
+    // This table keeps the first pack in use. Replacing all packs would empty the reader's cache.
+    writer.text("CREATE TABLE large AS SELECT randomblob(2000000); SELECT maniac_checkpoint()");
+    writer.text("INSERT INTO t VALUES (2); SELECT maniac_checkpoint(); INSERT INTO t VALUES (3)");
+    reader.open(STORE).unwrap();
+    assert_eq!(reader.text("SELECT count(*) FROM maniac_changes(1, 2)"), "1");
+    for x in 4..7 {
+        writer.text(&format!("INSERT INTO t VALUES ({x}); SELECT maniac_retain(0), maniac_gc()"));
+        assert_eq!(reader.text("SELECT max(x) FROM t"), x.to_string());
+    }
+    let descriptors = fs::read_dir(format!("/proc/{}/fd", reader.process_id().unwrap())).unwrap();
+    let files = descriptors.filter_map(|entry| Some(fs::read_link(entry.ok()?.path()).ok()?.display().to_string()));
+    assert!(!directory.path().join("shop.maniac/log/0000000000000001.wals").exists());
+    assert_eq!(files.filter(|file| file.contains("0000000000000001.wals")).count(), 0);
+}

@@ -166,8 +166,21 @@ impl EpochSet {
             if is_repacked {
                 self.clear_past();
             }
+            self.evict_pruned();
         }
         Ok(())
+    }
+
+    /// Evicts the cached epochs whose log has been pruned, because their open files occupy the disk.
+    fn evict_pruned(&self) {
+        let mut past = self.past.lock();
+        // After a failure, the next checkpoint tries again.
+        if !past.is_empty()
+            && let Ok(start) = self.log.start()
+        {
+            let pruned: Vec<Version> = past.iter().map(|(after, _)| *after).filter(|after| *after < start).collect();
+            pruned.iter().for_each(|after| drop(past.pop(after)));
+        }
     }
 
     /// Answers the `error` of a local read with an epoch from the bucket, if `reach` allows that.
