@@ -170,3 +170,15 @@ fn a_rollback_loses_no_write() {
         });
     }
 }
+
+#[test]
+fn a_held_snapshot_opens_after_its_version_is_pruned() {
+    let folder = TempDir::new().unwrap();
+    let (db, main) = open(&folder, "s", "main", BASE);
+    let snapshot = main.head().unwrap();
+    db.execute_batch("DELETE FROM t").unwrap();
+    rows(&db, "SELECT maniac_retain(0), maniac_gc()");
+    let uri = format!("file:{}/s?vfs=maniac&at={}", folder.path().display(), snapshot.version());
+    assert!(Connection::open(uri).is_err(), "the version is pruned");
+    assert_eq!(rows(&maniac_sqlite_host::private_connection::to_snapshot(&snapshot).unwrap(), ALL), "1,a 2,b");
+}

@@ -172,13 +172,15 @@ impl EpochSet {
     }
 
     /// Evicts the cached epochs whose log has been pruned, because their open files occupy the disk.
+    /// An epoch that a snapshot holds stays, since evicting it would close nothing.
     fn evict_pruned(&self) {
         let mut past = self.past.lock();
         // After a failure, the next checkpoint tries again.
         if !past.is_empty()
             && let Ok(start) = self.log.start()
         {
-            let pruned: Vec<Version> = past.iter().map(|(after, _)| *after).filter(|after| *after < start).collect();
+            let pruned = past.iter().filter(|(after, epoch)| **after < start && Arc::strong_count(epoch) == 1);
+            let pruned: Vec<Version> = pruned.map(|(after, _)| *after).collect();
             pruned.iter().for_each(|after| drop(past.pop(after)));
         }
     }

@@ -18,16 +18,14 @@ pub const RESERVED_PREFIX: &str = "maniac/";
 pub const INTERNAL: &str = "_maniac_internal";
 const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Opens a connection for reading a snapshot.
+/// Opens a connection for reading a snapshot, even if its version has been pruned since.
 ///
 /// # Errors
-/// Fails if its version was pruned.
+/// Fails if SQLite cannot open a connection.
 pub fn to_snapshot(snapshot: &Snapshot) -> Result<Connection> {
-    // No URI names a draft, or a merge base on a dropped branch.
-    if snapshot.is_draft() || snapshot.store().refs().branch_by_id(snapshot.branch()).is_err() {
-        return Ok(DraftFile::open(snapshot)?.0);
-    }
-    open(snapshot.store(), snapshot.branch(), &format!("at={}", snapshot.version()))
+    // No URI names a draft, a merge base on a dropped branch, or a pruned version.
+    let by_uri = || open(snapshot.store(), snapshot.branch(), &format!("at={}", snapshot.version())).ok();
+    (!snapshot.is_draft()).then(by_uri).flatten().map_or_else(|| Ok(DraftFile::open(snapshot)?.0), Ok)
 }
 
 /// Opens a branch for writing, even if it is read-only for users.
