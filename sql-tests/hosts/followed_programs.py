@@ -3,16 +3,12 @@
 Their deletions are undone while they run.
 """
 
-import getpass
-import json
 import os
 import pathlib
-import socket
 import subprocess
-import urllib.request
 
-from following import ROOT, STORE, Service, assert_equal_to_file, catch_up, duckdb, maniac, maniac_json, run_case
-from polling import eventually
+import applications
+from following import STORE, Service, assert_equal_to_file, catch_up, duckdb, maniac, maniac_json, run_case
 
 
 def fossil():
@@ -39,34 +35,15 @@ def fossil():
     run("test-integrity", "-R", "../copy.fossil")
 
 
-def web_client():
-    """Returns a free address, the headers of requests, and a function that sends one."""
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        address = "127.0.0.1:%d" % probe.getsockname()[1]
-    headers, opener = {"Content-Type": "application/json"}, urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-    def request(method, path, **body):
-        with opener.open(urllib.request.Request(f"http://{address}/api/{path}", json.dumps(body).encode(), headers, method=method)) as answer:
-            return json.loads(answer.read() or "null")
-
-    return address, headers, request
-
-
 def undo_deletion(database, table, *options):
     version = maniac_json("log", database, "--table", table, "--op", "delete")[0]["version"]
     return maniac_json("revert", database, version, "--apply", *options)["rows"]
 
 
 def pocketbase():
-    program = ROOT / ".venv/hosts/pocketbase/bin/pocketbase"
-    subprocess.run([program, "superuser", "upsert", "ada@example.com", "a long password", "--dir=."], check=True, capture_output=True)
     os.symlink("data.db", "app.db")
-    address, headers, request = web_client()
-    server = subprocess.Popen([program, "serve", f"--http={address}", "--dir=.", "--automigrate=false"], stdout=subprocess.PIPE)
-    try:
-        assert b"Server started" in server.stdout.readline()
+    with applications.pocketbase() as (server, request):
         mirror = duckdb(f"CALL maniac_attach('app.db', store_dir := '{STORE}')")
-        headers["Authorization"] = request("POST", "collections/_superusers/auth-with-password", identity="ada@example.com", password="a long password")["token"]
         request("POST", "collections", name="posts", fields=[{"name": "title", "type": "text"}, {"name": "likes", "type": "number"}])
         posts = [request("POST", "collections/posts/records", title=f"post {n}", likes=n)["id"] for n in range(200)]
         request("PATCH", f"collections/posts/records/{posts[1]}", likes=1001)
@@ -88,34 +65,10 @@ def pocketbase():
         server.terminate()
         assert server.wait() == 0
         assert_equal_to_file()
-    finally:
-        server.kill()
 
 
 def gitea():
-    address, headers, request = web_client()
-    host, port = address.split(":")
-    settings = f"""RUN_USER = {getpass.getuser()}
-        I_AM_BEING_UNSAFE_RUNNING_AS_ROOT = true
-        [server]\nHTTP_ADDR = {host}\nHTTP_PORT = {port}\nDISABLE_SSH = true
-        [database]\nDB_TYPE = sqlite3\nPATH = {os.getcwd()}/app.db\nSQLITE_TIMEOUT = 30000
-        [security]\nINSTALL_LOCK = true
-        [oauth2]\nENABLED = false
-        [cron.update_checker]\nENABLED = false"""
-    pathlib.Path("app.ini").write_text("\n".join(map(str.strip, settings.splitlines())))
-    program = [os.environ.get("MANIAC_GITEA", ROOT / ".venv/hosts/gitea/bin/gitea"), "-w", os.getcwd(), "-c", os.path.abspath("app.ini")]
-    run = lambda arguments: subprocess.run([*program, *arguments.split()], check=True, stdout=subprocess.PIPE, text=True).stdout
-    run("migrate")
-    run("admin user create --admin --username ada --random-password --email ada@example.com --must-change-password=false")
-    headers["Authorization"] = "token " + run("admin user generate-access-token --username ada --scopes all --raw").split()[-1]
-
-    def is_listening():
-        with socket.socket() as probe:
-            return probe.connect_ex((host, int(port))) == 0
-
-    server = subprocess.Popen([*program, "web"], stdout=subprocess.DEVNULL)
-    try:
-        eventually(is_listening)
+    with applications.gitea() as (server, request):
         request("POST", "v1/user/repos", name="shop")
         repo = "v1/repos/ada/shop"
         label = request("POST", f"{repo}/labels", name="bug", color="#ff0000")["id"]
@@ -136,8 +89,6 @@ def gitea():
             server.terminate()
             server.wait()
             assert_equal_to_file()
-    finally:
-        server.kill()
 
 
 run_case(globals())

@@ -1,0 +1,217 @@
+"""Runs `maniac serve` beside PocketBase and Gitea, in real time. Its resources must level off.
+
+The service uploads to an S3 server, and runs a mirror with views, a lake and a publisher. The
+applications keep their data at a constant size. `make soak` runs this in an empty directory, which
+gets soak.csv and soak.svg.
+"""
+
+import collections
+import contextlib
+import csv
+import itertools
+import json
+import os
+import pathlib
+import random
+import subprocess
+import sys
+import time
+
+import boto3
+from matplotlib import pyplot
+
+import applications
+from following import MANIAC, ROOT, maniac, maniac_json, run_case
+from monitored import free_port
+from polling import eventually
+
+# A bucket gets one checkpoint an hour, and keeps expired objects for another. Its size therefore
+# repeats each hour from the third hour on.
+MINUTES = float(os.environ.get("MANIAC_MINUTES", 240))
+#: The peak of the last quarter may exceed that of the quarter before by this factor. A size that
+#: grows in proportion to the time has 1.33.
+MAX_GROWTH = 1.1
+S3 = f"http://127.0.0.1:{free_port()}"
+CONFIG = f"""
+[[database]]
+file = "data.db"
+retention = "2 minutes"
+remote = "s3://soak/pocketbase"
+remote_options = {{ endpoint = "{S3}", allow_http = true }}
+
+[[database]]
+file = "app.db"
+retention = "2 minutes"
+remote = "s3://soak/gitea"
+remote_options = {{ endpoint = "{S3}", allow_http = true }}
+
+[[mirror]]
+file = "data.db"
+config = "views.toml"
+
+[[mirror]]
+file = "app.db"
+name = "archive"
+lake = "sqlite:lake/catalog.sqlite"
+data_path = "lake/files"
+options = {{ tables = ["issue", "comment"], snapshot_retention = "2 minutes" }}
+
+[[publish]]
+file = "data.db"
+url = "events.jsonl"
+tables = ["posts"]
+"""
+VIEWS = """
+[views.topics]
+query = "SELECT topic, count(*) AS posts, sum(likes) AS likes FROM posts GROUP BY topic"
+[views.best]
+query = "SELECT id, topic, likes FROM posts QUALIFY row_number() OVER (PARTITION BY topic ORDER BY likes DESC, id) = 1"
+"""
+rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
+
+
+def blog(request):
+    """Each step replaces the oldest of 500 posts, and updates another."""
+    fields = [{"name": name, "type": "text" if name == "body" else "number"} for name in ("body", "topic", "likes")]
+    request("POST", "collections", name="posts", fields=fields)
+    path = "collections/posts/records"
+    create = lambda: request("POST", path, body=rng.randbytes(300).hex(), topic=rng.randrange(20), likes=0)["id"]
+    posts = collections.deque(create() for _ in range(500))
+    while True:
+        yield
+        posts.append(create())
+        request("PATCH", f"{path}/{rng.choice(posts)}", likes=rng.randrange(1000))
+        request("DELETE", f"{path}/{posts.popleft()}")
+
+
+def tracker(request):
+    """Each step replaces the oldest of 20 issues."""
+    request("POST", "v1/user/repos", name="shop")
+    path = "v1/repos/ada/shop/issues"
+    for number in itertools.count(1):
+        request("POST", path, title=f"issue {number}", body=rng.randbytes(300).hex())
+        request("POST", f"{path}/{number}/comments", body=rng.randbytes(100).hex())
+        if number > 20:
+            request("DELETE", f"{path}/{number - 20}")
+        if number >= 20:
+            yield
+
+
+def consume_events(posts):
+    """Rotates the file of events, and applies the one that was rotated before to `posts`."""
+    with contextlib.suppress(FileNotFoundError), open("events.old") as events:
+        for event in map(json.loads, events):
+            value = event.get("value") or {}
+            value = value.get("payload", value)
+            if value.get("op") == "d":
+                del posts[value["before"]["id"]]
+            elif value.get("op"):
+                posts[value["after"]["id"]] = value["after"]["likes"]
+        os.remove("events.old")
+    with contextlib.suppress(FileNotFoundError):
+        os.rename("events.jsonl", "events.old")
+
+
+def megabytes(pattern):
+    """Omits DuckDB's write-ahead log, which at this rate takes half a day to reach its limit."""
+    total = 0
+    for directory in pathlib.Path().glob(pattern):
+        for folder, _, names in os.walk(directory):
+            for name in names:
+                with contextlib.suppress(FileNotFoundError):
+                    total += 0 if name.endswith(".duckdb.wal") else os.stat(f"{folder}/{name}").st_size
+    return total / 1e6
+
+
+def measure(processes, s3):
+    figures = {}
+    for name, pid in processes.items():
+        status = dict(line.split(":", 1) for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines())
+        figures[f"memory in MB: {name}"] = int(status["RssAnon"].split()[0]) / 1e3
+        figures[f"descriptors: {name}"] = len(os.listdir(f"/proc/{pid}/fd"))
+    wal = sum(file.stat().st_size for file in pathlib.Path().glob("*-mirrors/*.wal")) / 1e6
+    assert wal < 2 * 64, "a mirror checkpoints DuckDB's write-ahead log at 64 MiB"
+    for name, pattern in ("stores", "*.maniac"), ("native mirror", "data.db.maniac-mirrors"), ("lake", "lake"):
+        figures[f"disk in MB: {name}"] = megabytes(pattern)
+    pages = s3.get_paginator("list_objects_v2").paginate(Bucket="soak")
+    sizes = [item["Size"] for page in pages for item in page.get("Contents", [])]
+    return figures | {"bucket in MB: both prefixes": sum(sizes) / 1e6, "objects: both prefixes": len(sizes)}
+
+
+def processes_of(service):
+    """Returns the service and its mirrors. One that has been restarted fails the next measurement."""
+    tasks = pathlib.Path(f"/proc/{service.pid}/task").iterdir()
+    children = [pid for task in tasks for pid in (task / "children").read_text().split()]
+    is_native = lambda pid: "data.db.maniac-mirrors/" in pathlib.Path(f"/proc/{pid}/cmdline").read_text()
+    found = {"service": service.pid} | {"native mirror" if is_native(pid) else "lake": pid for pid in children}
+    assert len(found) == 3, children
+    return found
+
+
+def plot(samples):
+    groups = collections.defaultdict(list)
+    for name in list(samples[0])[1:]:
+        groups[name.split(": ")[0]].append(name)
+    pyplot.rcParams.update({"svg.fonttype": "none"})
+    figure, charts = pyplot.subplots(len(groups), sharex=True, figsize=(9, 10), layout="constrained")
+    for axes, (unit, names) in zip(charts, groups.items()):
+        for name in names:
+            axes.plot([row["minute"] for row in samples], [row[name] for row in samples], label=name.split(": ")[1])
+        axes.set(ylabel=unit, ylim=(0, None))
+        axes.legend(loc="center left", bbox_to_anchor=(1, 0.5))
+    charts[-1].set(xlabel="minute")
+    figure.savefig("soak.svg", metadata={"Date": None, "Creator": None})
+
+
+def growing(samples):
+    """Returns the last two peaks of each figure that has not levelled off."""
+    quarter = max(1, len(samples) // 4)
+    peaks = {name: [max(row[name] for row in rows) for rows in (samples[-2 * quarter : -quarter], samples[-quarter:])] for name in list(samples[0])[1:]}
+    # A request that is in flight has a few descriptors.
+    return {name: pair for name, pair in peaks.items() if pair[1] > MAX_GROWTH * pair[0] + 4 * name.startswith("descriptors")}
+
+
+def soak():
+    os.environ.update(AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test", AWS_REGION="us-east-1")
+    pathlib.Path("maniac.toml").write_text(CONFIG)
+    pathlib.Path("views.toml").write_text(VIEWS)
+    os.mkdir("lake")
+    with contextlib.ExitStack() as stack:
+
+        def start(log, *command):
+            process = stack.enter_context(subprocess.Popen(command, stderr=stack.enter_context(open(log, "w"))))
+            stack.callback(process.terminate)
+            return process
+
+        start(os.devnull, ROOT / ".venv/bin/python", "-m", "moto.server", "-H", "127.0.0.1", "-p", S3.rsplit(":")[-1])
+        s3 = boto3.client("s3", endpoint_url=S3, region_name="us-east-1")
+        eventually(lambda: s3.create_bucket(Bucket="soak"), retried=Exception)
+        posting, tracking = blog(stack.enter_context(applications.pocketbase())[1]), tracker(stack.enter_context(applications.gitea())[1])
+        next(posting), next(tracking)
+        service = start("service.log", MANIAC, "serve", "maniac.toml")
+        eventually(lambda: all(f"mirror {name}: running" in pathlib.Path("service.log").read_text() for name in ("data", "archive")))
+        processes, began, samples, posts = processes_of(service), time.monotonic(), [], {}
+        with open("soak.csv", "w", buffering=1) as table:
+            for step in range(int(MINUTES * 30)):
+                time.sleep(max(0, began + 2 * step - time.monotonic()))
+                next(posting)
+                if step % 5 == 0:
+                    next(tracking)
+                if step % 15 == 0:
+                    consume_events(posts)
+                    samples.append({"minute": (time.monotonic() - began) / 60} | measure(processes, s3))
+                    csv.writer(table).writerows([samples[0]] * (step == 0) + [[round(value, 2) for value in samples[-1].values()]])
+        plot(samples)
+        report = maniac("verify", "maniac.toml")
+        print(report)
+        assert report.count(" equal") == 6
+        expected = {row["id"]: row["likes"] for row in maniac_json("sql", "data.db", "SELECT id, likes FROM posts")}
+        eventually(lambda: consume_events(posts) or posts == expected, interval=1)
+        service.terminate()
+        assert service.wait() == 0
+    assert "error" not in pathlib.Path("service.log").read_text(), "service.log has errors"
+    if figures := growing(samples):
+        sys.exit(f"These figures still grow: {figures}")
+
+
+run_case(globals())
