@@ -3,27 +3,34 @@
 # What a build leaves behind: dist/ (the two extensions), .venv/ (pinned command-line tools), target/ (cargo's).
 
 SHELL        := /bin/sh
-TARGET       := $(or $(CARGO_TARGET_DIR),target)
+BUILD        := $(or $(CARGO_TARGET_DIR),target)
 PYTHON       := .venv/bin/python
 WORKSPACES   := Cargo.toml clients/Cargo.toml sql-tests/torture/Cargo.toml
 PROTO        := shared/raft/src/transport
-PORTABLE     := $(shell uname -m)-unknown-linux-gnu
-ZIGBUILD     := PATH="$(CURDIR)/.venv/bin:$$PATH" cargo zigbuild --locked --release --target $(PORTABLE).2.28
+TARGET       := $(shell rustc --print host-tuple 2>/dev/null)
+ARM          := aarch64-unknown-linux-gnu
+MUSL         := $(shell uname -m)-unknown-linux-musl
 MINUTES      := 30
 DENY         := cargo-deny
 DENY_VERSION := 0.20.2
 
 export LIBRARY_PATH := $(if $(LIBRARY_PATH),$(LIBRARY_PATH):)$(CURDIR)/.venv/lib
 export PATH := $(CURDIR)/.venv/cargo/bin:$(PATH)
+# Homebrew does not link its SQLite, and Apple's cannot load extensions.
+ifeq ($(shell uname -s),Darwin)
+BREW := $(shell brew --prefix 2>/dev/null)
+export PATH := $(BREW)/opt/sqlite/bin:$(BREW)/bin:$(PATH)
+export LIBRARY_PATH := $(BREW)/opt/sqlite/lib:$(LIBRARY_PATH)
+endif
 # Property tests have the same cases in every run. `make torture` draws new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help setup build release dist manual demo demo-trino slt test-fast test test-hosts test-dist verify check fix proto proto-check proto-generate bench bench-full torture clean deny-tool
+.PHONY: help setup build release dist manual demo demo-trino slt test-fast test test-hosts test-dist test-arm test-musl test-macos soak verify check fix proto proto-check proto-generate bench bench-full torture clean deny-tool
 # Cargo and nextest run their own jobs in parallel.
 .NOTPARALLEL:
 
 help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1|/p' Makefile | awk -F'|' '{ printf "  make %-10s %s\n", $$1, $$2 }'
+	@sed -n 's/^\([a-z-]*\):.*## /\1|/p' Makefile | awk -F'|' '{ printf "  make %-11s %s\n", $$1, $$2 }'
 
 setup: setup-test-hosts ## install what all tiers of tests need; DRY_RUN=1 only lists it
 
@@ -35,25 +42,23 @@ setup-%:
 build: setup-build ## build both extensions, the command and the C library into dist/, optimised and with assertions
 	cargo build --locked --workspace --lib --example header
 	cargo build --locked --manifest-path clients/Cargo.toml --workspace --bin maniac
-	@tools/dist.sh $(TARGET)/debug dist
+	@tools/dist.sh $(BUILD)/debug dist
 	@ln -sfn ../.venv/tools dist/duckdb
-	@$(TARGET)/debug/examples/header dist/maniac.h
+	@$(BUILD)/debug/examples/header dist/maniac.h
 
 release: setup-build ## build the same files with full optimisation, for production and benchmarks
 	cargo build --locked --release -p maniac-sqlite -p maniac-duckdb -p maniac-client --lib --example header
 	cargo build --locked --release --manifest-path clients/Cargo.toml
-	@tools/dist.sh $(TARGET)/release dist
+	@tools/dist.sh $(BUILD)/release dist
 	@ln -sfn ../.venv/tools dist/duckdb
-	@$(TARGET)/release/examples/header dist/maniac.h
+	@$(BUILD)/release/examples/header dist/maniac.h
 
-# The C header does not depend on the profile, so the ordinary build supplies it.
-dist: setup-dist build ## build the packages for pip, npm, Cargo and DuckDB, and a tarball, into dist/packages/
-	@# An extension must not link SQLite (findings/libsqlite3-sys-extension-links-sqlite.sh).
-	SQLITE3_NO_PKG_CONFIG=1 $(ZIGBUILD) -p maniac-sqlite -p maniac-duckdb -p maniac-client --lib
-	$(ZIGBUILD) --manifest-path clients/Cargo.toml
-	@tools/dist.sh $(TARGET)/$(PORTABLE)/release $(TARGET)/portable
-	@cp dist/maniac.h $(TARGET)/portable/
-	$(PYTHON) tools/packages.py $(TARGET)/portable dist/packages
+# The C header depends on neither the profile nor the platform, so the ordinary build supplies it.
+dist: build ## build the packages into dist/packages/TARGET/; TARGET=aarch64-unknown-linux-gnu names another platform
+	@tools/setup.sh dist $(TARGET)
+	tools/build_target.sh $(TARGET) $(BUILD)/$(TARGET)/dist
+	@case $(TARGET) in *-musl) ;; *) cp dist/maniac.h $(BUILD)/$(TARGET)/dist/ ;; esac
+	$(PYTHON) tools/packages.py $(TARGET) $(BUILD)/$(TARGET)/dist dist/packages/$(TARGET)
 
 manual: setup-manual ## build the manual as a website, into dist/manual/
 	$(PYTHON) tools/manual.py dist/manual
@@ -77,7 +82,18 @@ test-hosts: setup build ## test with other languages, DuckDB versions, servers a
 	@tools/test.sh hosts '$(ONLY)'
 
 test-dist: setup-test-dist dist manual ## install each package in an empty environment, and run the manual's examples
-	MANIAC_PACKAGES=dist/packages $(PYTHON) -m unittest discover -v -s tools -p test_packages.py
+	MANIAC_PACKAGES=dist/packages/$(TARGET) $(PYTHON) -m unittest discover -v -s tools -p test_packages.py
+
+test-arm: setup-test-arm ## build the packages for Arm Linux, and test them under QEMU
+	$(MAKE) dist TARGET=$(ARM)
+	$(PYTHON) tools/platforms.py -v Arm
+
+test-musl: setup-test-musl ## build the packages and the image for musl, and test them in empty roots
+	$(MAKE) dist TARGET=$(MUSL)
+	$(PYTHON) tools/platforms.py -v Musl
+
+test-macos: setup-test-macos ## on Linux: compile for macOS, and test its portable code paths
+	tools/portable.sh
 
 verify: check test-hosts test ## run the checks and both tiers of tests, as CI does
 
@@ -99,15 +115,15 @@ fix: setup-check ## format, and apply the fixes of clippy and ruff
 
 # The generated gRPC code is checked in, so that a build needs no protobuf compiler.
 proto: proto-generate ## regenerate the Rust code for raft.proto
-	cp $(TARGET)/protogen/maniac.rs $(PROTO)/proto.rs
+	cp $(BUILD)/protogen/maniac.rs $(PROTO)/proto.rs
 
 proto-check: proto-generate
-	@cmp $(TARGET)/protogen/maniac.rs $(PROTO)/proto.rs || { echo "proto.rs is out of date: run make proto"; exit 1; }
+	@cmp $(BUILD)/protogen/maniac.rs $(PROTO)/proto.rs || { echo "proto.rs is out of date: run make proto"; exit 1; }
 
 proto-generate:
-	@mkdir -p $(TARGET)/protogen
-	cargo run --locked --manifest-path tools/protogen/Cargo.toml -- $(PROTO)/raft.proto $(TARGET)/protogen
-	@rustfmt --edition 2024 --config-path rustfmt.toml $(TARGET)/protogen/maniac.rs
+	@mkdir -p $(BUILD)/protogen
+	cargo run --locked --manifest-path tools/protogen/Cargo.toml -- $(PROTO)/raft.proto $(BUILD)/protogen
+	@rustfmt --edition 2024 --config-path rustfmt.toml $(BUILD)/protogen/maniac.rs
 
 bench: ## every benchmark with a tenth of its work: target/bench/quick/RESULTS.md
 	MANIAC_BENCH_SCALE=10 bench/run.sh
@@ -118,6 +134,11 @@ bench-full: ## every benchmark in full, for hours: bench/RESULTS.md, which is ke
 torture: setup build ## run the random tests with new seeds for MINUTES=30; SUITES='a b' selects some
 	@$(PYTHON) tools/torture.py --minutes '$(MINUTES)' $(if $(JOBS),--jobs '$(JOBS)') \
 	    $(if $(SEED),--seed '$(SEED)') $(if $(SCALE),--scale '$(SCALE)') $(SUITES)
+
+soak: setup-soak build ## run a service beside real applications for four hours, and plot its resources
+	rm -rf $(BUILD)/soak && mkdir -p $(BUILD)/soak
+	cd $(BUILD)/soak && PYTHONPATH=$(CURDIR)/.venv/hosts/s3:$(CURDIR)/.venv/hosts/plots \
+	    /usr/bin/python3 $(CURDIR)/sql-tests/hosts/soak.py $(CURDIR)/dist/maniac soak
 
 clean: ## remove what builds and tests leave (the virtual environment stays)
 	cargo clean

@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 out=bench
 [ "${MANIAC_BENCH_SCALE:-1}" = 1 ] || out=target/bench/quick
 mkdir -p $out/results target/bench
-make --no-print-directory setup release
+make --no-print-directory setup-bench release
 cargo build --release --locked --quiet --manifest-path bench/Cargo.toml
 bin=${CARGO_TARGET_DIR:-target}/release/maniac-bench
 # The yardstick of a cluster, which nothing else needs.
@@ -55,9 +55,4 @@ for what in ${*:-sqlite shapes speedtest1 follow large_file migrations clones un
     echo
 done
 
-[ target/bench/plots/.done -nt bench/requirements.txt ] || {
-    rm -rf target/bench/plots
-    .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --target target/bench/plots -r bench/requirements.txt
-    touch target/bench/plots/.done
-}
-PYTHONPATH=target/bench/plots .venv/bin/python bench/report.py $out
+PYTHONPATH=.venv/hosts/plots .venv/bin/python bench/report.py $out

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Usage: duckdb_footer.sh VERSION [MACHINE]
+# Usage: duckdb_footer.sh VERSION TARGET
 #
 # Prints the 534 bytes that turn a shared object into a DuckDB extension when they are appended.
 #
@@ -14,11 +14,15 @@
 # DuckDB reads the last 512 bytes, so the file must end here. The ABI `C_STRUCT` promises that the
 # extension uses only the stable C API of the version named, which every later DuckDB keeps.
 set -eu
-version=$1 machine=${2:-$(uname -sm)}
-case $machine in
-"Linux x86_64") platform=linux_amd64 ;;
-"Linux aarch64") platform=linux_arm64 ;;
-*) echo "duckdb_footer: no DuckDB platform is known for $machine" >&2 && exit 1 ;;
+version=$1 target=$2
+case $target in
+x86_64-*-linux-gnu) platform=linux_amd64 ;;
+aarch64-*-linux-gnu) platform=linux_arm64 ;;
+x86_64-*-linux-musl) platform=linux_amd64_musl ;;
+aarch64-*-linux-musl) platform=linux_arm64_musl ;;
+x86_64-apple-darwin) platform=osx_amd64 ;;
+aarch64-apple-darwin) platform=osx_arm64 ;;
+*) echo "duckdb_footer: no DuckDB platform is known for $target" >&2 && exit 1 ;;
 esac
 [ ${#version} -le 32 ] || { echo "duckdb_footer: the version $version is longer than 32 bytes" >&2; exit 1; }
 

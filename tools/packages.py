@@ -1,9 +1,12 @@
-"""Builds the wheel, the npm and dbt packages, the tarball, the DuckDB repository and the crate.
+"""Builds the packages of one platform.
 
-Usage: packages.py BINARIES OUTPUT
+Usage: packages.py TARGET BINARIES OUTPUT
 
-BINARIES is a directory like dist/. The wheel's platform tag states the glibc that they need. The
-DuckDB repository is signed with the RSA key in $MANIAC_SIGNING_KEY, or else in
+TARGET is Rust's name of the platform, and BINARIES is a directory like dist/. Each platform has a
+wheel, an npm package and a tarball. musl also has the static command and a container image. The
+others also have the DuckDB repository, the crate and the dbt package.
+
+The DuckDB repository is signed with the RSA key in $MANIAC_SIGNING_KEY, or else in
 ~/.config/maniac/signing-key.pem, which is created if it is missing.
 """
 
@@ -12,7 +15,6 @@ import hashlib
 import json
 import os
 import pathlib
-import platform
 import re
 import shutil
 import subprocess
@@ -23,9 +25,8 @@ import tempfile
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 CLIENTS = ROOT / "clients"
 VERSION = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[1]
-EXTENSIONS = ["maniac.so", "maniac.duckdb_extension"]
-MACHINE = platform.machine()
-NODE_CPU, DUCKDB_PLATFORM = {"x86_64": ("x64", "linux_amd64"), "aarch64": ("arm64", "linux_arm64")}[MACHINE]
+# The names of processors in npm, and in DuckDB and container images.
+PROCESSORS = {"x86_64": ("x64", "amd64"), "aarch64": ("arm64", "arm64")}
 # DuckDB looks for an extension in the directory of its own version.
 DUCKDB_VERSIONS = [f"1.5.{patch}" for patch in range(7)] + ["2.0.0", "2.0.1"]
 SIGNATURE_BYTES = 256
@@ -36,17 +37,31 @@ def run(*command, **options):
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, **options).stdout
 
 
-def required_glibc(binaries):
-    """Returns the newest glibc release whose symbols are used, as (major, minor)."""
-    symbols = run("objdump", "-T", *(binaries / name for name in [*EXTENSIONS, "libmaniac_client.so", "bin/maniac"]))
-    return max((int(major), int(minor)) for major, minor in re.findall(rb"GLIBC_(\d+)\.(\d+)", symbols))
+class Binaries:
+    """A directory like dist/, and the names of its platform."""
 
+    def __init__(self, target, directory):
+        self.directory, self.machine, self.abi = directory, target.split("-")[0], target.split("-")[-1]
+        self.node_cpu, self.architecture = PROCESSORS[self.machine]
+        self.system = {"gnu": "linux", "musl": "linux-musl", "darwin": "macos"}[self.abi]
+        suffix = "dylib" if self.abi == "darwin" else "so"
+        self.extensions = [f"maniac.{suffix}"] + ["maniac.duckdb_extension"] * (self.abi != "musl")
+        self.libraries = self.extensions + [f"libmaniac_client.{suffix}"] * (self.abi != "musl")
 
-def add_binaries(binaries, directory, libraries=EXTENSIONS):
-    for folder, names in ("lib", libraries), ("bin", ["bin/maniac"]):
-        (directory / folder).mkdir(parents=True)
-        for name in names:
-            shutil.copy(binaries / name, directory / folder)
+    def wheel_tag(self):
+        """The tag for glibc states the newest release whose symbols are used."""
+        if self.abi != "gnu":
+            apple = {"aarch64": "macosx_11_0_arm64", "x86_64": "macosx_10_12_x86_64"}
+            return apple[self.machine] if self.abi == "darwin" else f"musllinux_1_2_{self.machine}"
+        versions = run("readelf", "--version-info", *(self.directory / name for name in [*self.libraries, "bin/maniac"]))
+        major, minor = max((int(major), int(minor)) for major, minor in re.findall(rb"GLIBC_(\d+)\.(\d+)", versions))
+        return f"manylinux_{major}_{minor}_{self.machine}"
+
+    def copy(self, directory, libraries):
+        for folder, names in ("lib", libraries), ("bin", ["bin/maniac"]):
+            (directory / folder).mkdir(parents=True)
+            for name in names:
+                shutil.copy(self.directory / name, directory / folder)
 
 
 def add_licences(directory):
@@ -65,34 +80,61 @@ def archive(directory, path):
 
 def wheel(binaries, staging, output):
     project = shutil.copytree(CLIENTS / "python", staging / "python", ignore=shutil.ignore_patterns("__pycache__"))
-    add_binaries(binaries, project / "sqlite_maniac")
+    binaries.copy(project / "sqlite_maniac", binaries.extensions)
     add_licences(project)
     (project / "VERSION").write_text(VERSION)
-    tag = "manylinux_{}_{}_{}".format(*required_glibc(binaries), MACHINE)
-    (project / "setup.cfg").write_text(f"[bdist_wheel]\nplat_name = {tag}\n")
+    (project / "setup.cfg").write_text(f"[bdist_wheel]\nplat_name = {binaries.wheel_tag()}\n")
     options = ["-q", "--disable-pip-version-check", "--no-build-isolation", "--no-deps"]
     run(sys.executable, "-m", "pip", "wheel", *options, "--wheel-dir", output, project)
 
 
 def npm(binaries, staging, output):
     package = shutil.copytree(CLIENTS / "node", staging / "package")
-    add_binaries(binaries, package)
+    binaries.copy(package, binaries.extensions)
     add_licences(package)
-    manifest = {**json.loads((package / "package.json").read_text()), "version": VERSION, "cpu": [NODE_CPU]}
+    manifest = {**json.loads((package / "package.json").read_text()), "version": VERSION, "cpu": [binaries.node_cpu]}
+    libc = {"gnu": "glibc", "musl": "musl"}.get(binaries.abi)
+    manifest |= {"os": ["linux"], "libc": [libc]} if libc else {"os": ["darwin"]}
     (package / "package.json").write_text(json.dumps(manifest, indent=2) + "\n")
-    archive(package, output / f"sqlite-maniac-{VERSION}.tgz")
+    archive(package, output / f"sqlite-maniac-{VERSION}-{binaries.system}-{binaries.machine}.tgz")
 
 
 def tarball(binaries, staging, output):
-    directory = staging / f"maniac-{VERSION}-linux-{MACHINE}"
-    add_binaries(binaries, directory, [*EXTENSIONS, "libmaniac_client.so"])
+    directory = staging / f"maniac-{VERSION}-{binaries.system}-{binaries.machine}"
+    binaries.copy(directory, binaries.libraries)
     shared = [*CLIENTS.glob("cli/maniac.*"), *CLIENTS.parent.glob("shared/monitor/config/*")]
-    for folder, files in ("include", [binaries / "maniac.h"]), ("share/maniac", shared):
-        (directory / folder).mkdir(parents=True)
+    for folder, files in ("include", binaries.directory.glob("*.h")), ("share/maniac", shared):
         for file in files:
+            (directory / folder).mkdir(parents=True, exist_ok=True)
             shutil.copy(file, directory / folder)
     add_licences(directory / "share/maniac")
     archive(directory, output / f"{directory.name}.tar.gz")
+
+
+def static_command(binaries, staging, output):
+    directory = staging / f"maniac-{VERSION}-static-{binaries.machine}"
+    directory.mkdir()
+    shutil.copy(binaries.directory / "bin/maniac-static", directory / "maniac")
+    add_licences(directory)
+    archive(directory, output / f"{directory.name}.tar.gz")
+
+
+def image(binaries, staging, output):
+    """Builds the Dockerfile without a daemon, into an archive for `docker load` or `podman load`."""
+    import certifi
+
+    context, name = staging / "context", f"maniac:{VERSION}"
+    (context / "empty").mkdir(parents=True)
+    (context / "licences").mkdir()
+    add_licences(context / "licences")
+    shutil.copy(binaries.directory / "bin/maniac-static", context / "maniac")
+    shutil.copy(certifi.where(), context / "cacert.pem")
+    buildah = ["buildah", "--storage-driver", "vfs", "--root", staging / "storage", "--runroot", staging / "run"]
+    options = ["--quiet", "--isolation", "chroot", "--format", "docker", "--arch", binaries.architecture]
+    run(*buildah, "build", *options, "--file", CLIENTS / "cli/Dockerfile", "--tag", name, context)
+    path = output / f"maniac-{VERSION}-image-{binaries.machine}.tar"
+    run(*buildah, "push", "--quiet", name, f"docker-archive:{path}:{name}")
+    run(*buildah, "rmi", "--all")
 
 
 def signing_key():
@@ -109,7 +151,8 @@ def signing_key():
 def duckdb_repository(binaries, staging, output):
     """DuckDB 2.0 verifies an RSA signature over the SHA-256 of the SHA-256s of the file's chunks."""
     key, repository = signing_key(), staging / f"maniac-{VERSION}-duckdb-repository"
-    body = (binaries / "maniac.duckdb_extension").read_bytes()[:-SIGNATURE_BYTES]
+    platform = f"{'osx' if binaries.abi == 'darwin' else 'linux'}_{binaries.architecture}"
+    body = (binaries.directory / "maniac.duckdb_extension").read_bytes()[:-SIGNATURE_BYTES]
     digests = (hashlib.sha256(body[at : at + SIGNED_CHUNK_BYTES]).digest() for at in range(0, len(body), SIGNED_CHUNK_BYTES))
     signature = run("openssl", "dgst", "-sha256", "-sign", key, input=b"".join(digests))
     if len(signature) != SIGNATURE_BYTES:
@@ -117,12 +160,12 @@ def duckdb_repository(binaries, staging, output):
     signed = staging / "maniac.duckdb_extension.gz"
     signed.write_bytes(gzip.compress(body + signature, compresslevel=6, mtime=0))
     for version in DUCKDB_VERSIONS:
-        (directory := repository / f"v{version}" / DUCKDB_PLATFORM).mkdir(parents=True)
+        (directory := repository / f"v{version}" / platform).mkdir(parents=True)
         os.link(signed, directory / signed.name)
     (repository / ".well-known").mkdir()
     keys = {"version": 1, "signature_keys": [run("openssl", "pkey", "-in", key, "-pubout").decode()]}
     (repository / ".well-known/duckdb-extension-repo.json").write_text(json.dumps(keys) + "\n")
-    archive(repository, output / f"{repository.name}.tar.gz")
+    archive(repository, output / f"{repository.name}-{platform}.tar.gz")
 
 
 def crate(_binaries, staging, output):
@@ -141,7 +184,8 @@ def build(binaries, output):
     """Replaces the directory `output`."""
     shutil.rmtree(output, ignore_errors=True)
     output.mkdir(parents=True)
-    for package in wheel, npm, tarball, duckdb_repository, crate, dbt:
+    others = (static_command, image) if binaries.abi == "musl" else (duckdb_repository, crate, dbt)
+    for package in wheel, npm, tarball, *others:
         with tempfile.TemporaryDirectory() as staging:
             package(binaries, pathlib.Path(staging), output)
     sums = [f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in sorted(output.iterdir())]
@@ -149,5 +193,6 @@ def build(binaries, output):
 
 
 if __name__ == "__main__":
-    build(*(pathlib.Path(argument).resolve() for argument in sys.argv[1:]))
-    print(*sorted(pathlib.Path(sys.argv[2]).iterdir()), sep="\n")
+    target, directory, output = sys.argv[1:]
+    build(Binaries(target, pathlib.Path(directory).resolve()), pathlib.Path(output).resolve())
+    print(*sorted(pathlib.Path(output).iterdir()), sep="\n")

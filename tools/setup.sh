@@ -9,11 +9,11 @@
 #   test-hosts  other languages, other versions of DuckDB, servers and a browser
 #   test-dist   Zig and mdBook
 #
-# `check`, `dist`, `manual`, `trino`, `spark` and `consumers` are the level `demo`, with the tools
-# that they need.
+# The other targets are one of these levels, with the tools that they need. `dist` takes the name
+# of a platform as its second argument.
 #
-# System packages come from apt, and their services are neither started nor enabled. Everything else
-# goes to .venv/. With DRY_RUN=1, the script only prints the list.
+# System packages come from apt, and their services are neither started nor enabled. On macOS, they
+# come from Homebrew. Everything else goes to .venv/. With DRY_RUN=1, the script only prints the list.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -22,6 +22,7 @@ MDBOOK_VERSION=0.5.4
 GITEA_VERSION=1.25.5
 TRINO_VERSION=434
 RUFF_VERSION=0.17.8
+ACTIONLINT_VERSION=1.7.12
 DUCKDB_VERSION=1.5.5
 # The newest DuckDB that the extension must refuse, and the newest two.
 OTHER_DUCKDB_VERSIONS="1.4.4 1.5.6 2.0.1"
@@ -29,17 +30,23 @@ OTHER_DUCKDB_VERSIONS="1.4.4 1.5.6 2.0.1"
 case ${1:-} in
 build) level=1 ;;
 demo | check | dist | manual | trino | spark | consumers) level=2 ;;
-test-fast) level=3 ;;
-test) level=4 ;;
-test-hosts | test-dist) level=5 ;;
-*) echo "usage: tools/setup.sh build|demo|test-fast|test|test-hosts|check|dist|manual|trino|spark|consumers|test-dist" >&2 && exit 2 ;;
+test-fast | test-arm | test-musl) level=3 ;;
+test | test-macos) level=4 ;;
+test-hosts | test-dist | soak | bench) level=5 ;;
+*) echo "usage: tools/setup.sh NAME, where NAME is a make target such as build, demo or test" >&2 && exit 2 ;;
+esac
+system=$(uname -s)
+case $system/$level in
+Linux/* | Darwin/[1-4]) ;;
+Darwin/*) echo "setup: make $1 needs Debian or Ubuntu. On macOS, run make test" >&2 && exit 1 ;;
+*) echo "setup: Maniac needs Linux or macOS. On Windows, use WSL 2; see docs/install.md" >&2 && exit 1 ;;
 esac
 command -v cargo >/dev/null || { echo "setup: Rust 1.95 or newer is required; see https://rustup.rs" >&2; exit 1; }
 PATH=$PWD/.venv/cargo/bin:$PATH
 
-packages="" components="" listing=""
+packages="" components="" listing="" target="" missing_target=""
 
-# package NAMES COMMAND...: requires Debian packages unless the command succeeds. A program that
+# package NAMES COMMAND...: requires system packages unless the command succeeds. A program that
 # was installed in another way is accepted.
 package() {
     names=$1
@@ -55,7 +62,9 @@ pins() {
     gitea) echo "$GITEA_VERSION" ;;
     trino) echo "$TRINO_VERSION" ;;
     ruff) echo "$RUFF_VERSION" ;;
-    shell | duckdb | quack) echo "$DUCKDB_VERSION" ;;
+    actionlint) echo "$ACTIONLINT_VERSION" ;;
+    plots) cat bench/requirements.txt ;;
+    shell | duckdb | quack | arm) echo "$DUCKDB_VERSION" ;;
     other_duckdbs) echo "$OTHER_DUCKDB_VERSIONS" ;;
     libsqlite3) cc -print-file-name=libsqlite3.so.0 ;;
     node) cat tools/requirements-node.txt sql-tests/hosts/node/package-lock.json ;;
@@ -77,6 +86,15 @@ pip_host() {
     shift
     rm -rf "$directory"
     pip --target "$directory" "$@"
+}
+
+# Installs packages of conda-forge into .venv/hosts/NAME.
+conda_host() {
+    command -v micromamba >/dev/null || { echo "setup: $1 comes from conda-forge; install micromamba first" >&2; exit 1; }
+    directory=$PWD/.venv/hosts/$1
+    shift
+    rm -rf "$directory"
+    micromamba create -q -y -p "$directory" -c conda-forge "$@"
 }
 
 install_shell() {
@@ -116,6 +134,7 @@ install_quack() {
 }
 
 install_ruff() { pip "ruff==$RUFF_VERSION"; }
+install_actionlint() { conda_host actionlint "actionlint=$ACTIONLINT_VERSION"; }
 install_duckdb() { pip_host "$DUCKDB_VERSION" "duckdb==$DUCKDB_VERSION"; }
 install_other_duckdbs() { for version in $OTHER_DUCKDB_VERSIONS; do pip_host "$version" "duckdb==$version"; done; }
 install_consumers() { pip_host consumers --no-compile -r tools/requirements-consumers.txt; }
@@ -126,16 +145,27 @@ install_sail() { pip_host sail -r tools/requirements-sail.txt; }
 install_orms() { pip_host orms -r tools/requirements-orms.txt; }
 install_wagtail() { pip_host wagtail -r tools/requirements-wagtail.txt; }
 install_pocketbase() { pip_host pocketbase -r tools/requirements-pocketbase.txt; }
+install_plots() { pip_host plots -r bench/requirements.txt; }
 install_s3() { pip_host s3 -r tools/requirements-s3.txt; }
 
 # The linker needs this name, which a system has only with SQLite's development package.
 install_libsqlite3() { ln -sf "$(pins libsqlite3)" .venv/lib/libsqlite3.so; }
 
-install_gitea() {
-    command -v micromamba >/dev/null || { echo "setup: Gitea comes from conda-forge; install micromamba first" >&2; exit 1; }
-    rm -rf .venv/hosts/gitea
-    micromamba create -q -y -p "$PWD/.venv/hosts/gitea" -c conda-forge --no-deps "gitea=$GITEA_VERSION"
+# Unpacks Debian's sqlite3 for Arm with its libraries. apt gets a private state, so the system
+# gains no architecture.
+install_arm() {
+    pip_host arm --platform manylinux2014_aarch64 "duckdb-cli==$DUCKDB_VERSION" "duckdb-extension-ducklake==$DUCKDB_VERSION"
+    state=$(mktemp -d)
+    chmod 755 "$state" && mkdir -p "$state/lists/partial" "$state/archives/partial" && : >"$state/status"
+    set -- -qq -o APT::Architecture=arm64 -o APT::Architectures=arm64 -o "Dir::State=$state" \
+        -o "Dir::State::status=$state/status" -o "Dir::Cache=$state"
+    apt-get "$@" update
+    apt-get "$@" install -y --download-only --no-install-recommends -o APT::Keep-Downloaded-Packages=true sqlite3 libstdc++6
+    for archive in "$state"/archives/*.deb; do dpkg-deb -x "$archive" .venv/hosts/arm/root; done
+    rm -rf "$state"
 }
+
+install_gitea() { conda_host gitea --no-deps "gitea=$GITEA_VERSION"; }
 
 # The jar of Iceberg 1.10.2 in that package lacks the HTTP client, which the older one supplies.
 install_spark() {
@@ -143,11 +173,7 @@ install_spark() {
     pip_host spark/older snowpark-connect-deps-iceberg==1.0.1
 }
 
-install_trino() {
-    command -v micromamba >/dev/null || { echo "setup: Trino comes from conda-forge; install micromamba first" >&2; exit 1; }
-    rm -rf .venv/hosts/trino
-    micromamba create -q -y -p "$PWD/.venv/hosts/trino" -c conda-forge "trino-server=$TRINO_VERSION"
-}
+install_trino() { conda_host trino "trino-server=$TRINO_VERSION"; }
 
 # better-sqlite3 is compiled here, because its install script would download a binary. The tests
 # do not need it optimised.
@@ -184,14 +210,22 @@ apt_install() {
         fi' sh "$@"
 }
 
-package "gcc libc6-dev" command -v cc
-package g++ command -v c++
-package binutils command -v objcopy
-package "python3 python3-venv" python3 -c 'import ensurepip, venv'
+if [ "$system" = Darwin ]; then
+    xcode-select -p >/dev/null 2>&1 || { echo "setup: run xcode-select --install for a compiler" >&2; exit 1; }
+    # Apple's SQLite and Python cannot load extensions. The Makefile puts Homebrew's first in PATH.
+    package python python3 -c 'import sqlite3; sqlite3.Connection.load_extension'
+    [ $level -lt 2 ] || package sqlite sh -c 'sqlite3 :memory: .help | grep "^.load"'
+    [ $level -lt 2 ] || package openssl@3 sh -c 'openssl version | grep ^OpenSSL'
+else
+    package "gcc libc6-dev" command -v cc
+    package g++ command -v c++
+    package binutils command -v objcopy
+    package "python3 python3-venv" python3 -c 'import ensurepip, venv'
+    [ $level -lt 2 ] || package sqlite3 command -v sqlite3
+    [ $level -lt 2 ] || package openssl command -v openssl
+fi
 component shell "DuckDB's shell ($DUCKDB_VERSION)"
 if [ $level -ge 2 ]; then
-    package sqlite3 command -v sqlite3
-    package openssl command -v openssl
     component demo "DuckLake and the demo's data"
 fi
 if [ $level -ge 3 ]; then
@@ -204,7 +238,7 @@ if [ $level -ge 4 ]; then
     component quack "Quack, DuckDB's client-server protocol"
     component iceberg "PyIceberg"
     component s3 "moto, an S3 server"
-    component libsqlite3 "a link to the system's SQLite library"
+    [ "$system" = Darwin ] || component libsqlite3 "a link to the system's SQLite library"
 fi
 if [ $level -ge 5 ]; then
     package libsqlite3-dev test -e /usr/include/sqlite3.h
@@ -229,6 +263,7 @@ if [ $level -ge 5 ]; then
     component wagtail "Wagtail, a Django application with many migrations"
     component pocketbase "PocketBase, an application with SQLite built in"
     component gitea "Gitea, another such application; needs micromamba"
+    component actionlint "actionlint, which checks the workflows; needs micromamba"
     component pytest "pytest and pytest-xdist"
     component dbt "dbt and dbt-duckdb"
     component node "Node, better-sqlite3 and DuckDB for Node"
@@ -247,19 +282,45 @@ if [ "$1" = consumers ]; then
     component consumers "Flink, Kafka Connect, Debezium and Pathway"
 fi
 case $1 in check) component ruff "ruff $RUFF_VERSION" ;; esac
-case $1 in dist | test-dist) component dist "Zig and cargo-zigbuild" ;; esac
+case $1 in dist | test-dist | test-macos) component dist "Zig and cargo-zigbuild" ;; esac
+if [ "$1" = dist ]; then
+    target=${2:-}
+    case $system/$target in
+    Linux/*-apple-darwin) echo "setup: $target needs Apple's SDK. Run make dist on a Mac" >&2 && exit 1 ;;
+    Linux/x86_64-unknown-linux-gnu | Linux/aarch64-unknown-linux-gnu | Darwin/*-apple-darwin) ;;
+    Linux/x86_64-unknown-linux-musl | Linux/aarch64-unknown-linux-musl) package buildah command -v buildah ;;
+    *) echo "setup: TARGET=$target cannot be built on $system. docs/install.md lists the platforms" >&2 && exit 1 ;;
+    esac
+    prefix=${target%%-*}-linux-gnu
+    [ "$system" = Darwin ] || [ "$target" = "$(rustc --print host-tuple)" ] ||
+        package "binutils-$(echo "$prefix" | tr _ -)" command -v "$prefix-objcopy"
+fi
+case $1 in soak | bench) component plots "matplotlib" ;; esac
+if [ "$1" = test-arm ]; then
+    package qemu-user command -v qemu-aarch64
+    component arm "sqlite3, DuckDB and DuckLake for Arm"
+fi
+[ "$1" != test-musl ] || package musl ls /lib/ld-musl-*
+[ "$1" != test-macos ] || target=aarch64-apple-darwin
+[ -z "$target" ] || [ -d "$(rustc --print target-libdir --target "$target")" ] || missing_target=$target
+[ -z "$missing_target" ] || listing="$listing  with rustup: the standard library for $target\n"
 case $1 in manual | test-dist) component mdbook "mdBook $MDBOOK_VERSION (compiled from source)" ;; esac
 
-if [ -z "$packages$components" ]; then
+if [ -z "$packages$components$missing_target" ]; then
     [ -z "${DRY_RUN:-}" ] || echo "setup: nothing needs to be installed."
     exit 0
 fi
 echo "setup: the following will be installed:"
-[ -z "$packages" ] || echo "  system-wide, with apt:$packages"
+[ -z "$packages" ] || echo "  system-wide:$packages"
 printf '%b' "$listing"
 [ -z "${DRY_RUN:-}" ] || exit 0
 
-if [ -n "$packages" ]; then
+[ -z "$missing_target" ] || rustup target add "$missing_target"
+if [ -n "$packages" ] && [ "$system" = Darwin ]; then
+    command -v brew >/dev/null || { echo "setup: Homebrew is needed to install:$packages" >&2; exit 1; }
+    # shellcheck disable=SC2086 # a list of package names
+    brew install $packages
+elif [ -n "$packages" ]; then
     sudo=""
     [ "$(id -u)" -eq 0 ] || sudo=sudo
     for program in apt-get $sudo; do

@@ -10,7 +10,7 @@ cd "$(dirname "$0")/.." || exit
 root=$PWD
 
 # A test takes two of these slots, or one if it mostly waits for servers (.config/nextest.toml).
-export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$(($(nproc) * 3))}"
+export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$(($(nproc 2>/dev/null || sysctl -n hw.ncpu) * 3))}"
 
 # `--workspace` keeps the features of `make build`. With `-p`, Cargo would compile crates again.
 nextest() { cargo nextest run --locked --workspace --config-file "$root/.config/nextest.toml" "$@"; }
@@ -55,6 +55,7 @@ suite() (
     case $1 in
     tools) cd tools && exec ../.venv/bin/python -m unittest -q $(find test_*.py ! -name test_packages.py) ;;
     packages) exec .venv/bin/python -m unittest discover -q -s tools -p test_packages.py ;;
+    workflows) .venv/hosts/actionlint/bin/actionlint .github/workflows/*.yml; exit ;;
     doctests) cargo test --locked --workspace --doc && enter_clients && exec cargo test --locked --workspace --doc ;;
     clients) enter_clients ;;
     # The tests preload a library that they do not link.
@@ -69,8 +70,13 @@ result() {
 
 case $tier in
 default) suites="root clients torture" others="tools doctests" ;;
-hosts) suites="root torture" others=packages ;;
+hosts) suites="root torture" others="workflows packages" ;;
 esac
+# The other tests use /proc, namespaces, or a preloaded library that injects faults.
+if [ "$(uname -s)" = Darwin ]; then
+    suites="root clients" others=doctests filter="$filter & (not package(maniac-sql-tests) | test(/^pages::/))"
+    echo "SKIPPED the tests of tools/, sql-tests/tests/ and sql-tests/torture/, which need Linux." >>"$logs/skipped"
+fi
 [ -n "$only" ] || suites="$others $suites"
 for name in $suites; do
     echo "== $name"

@@ -13,7 +13,7 @@ def output(*command):
 
 
 def footer(version):
-    return output(TOOLS / "duckdb_footer.sh", version, "Linux x86_64")
+    return output(TOOLS / "duckdb_footer.sh", version, "x86_64-unknown-linux-gnu")
 
 
 class Footer(unittest.TestCase):

@@ -36,7 +36,8 @@ def setUpModule():
     unittest.addModuleCleanup(shutil.rmtree, directory)
     PACKAGES = directory / "packages"
     with mock.patch.dict(os.environ, MANIAC_SIGNING_KEY=str(directory / "key.pem")):
-        packages.build(ROOT / "dist", PACKAGES)
+        target = packages.run("rustc", "--print", "host-tuple", text=True).strip()
+        packages.build(packages.Binaries(target, ROOT / "dist"), PACKAGES)
 
 
 def blocks(page):
@@ -111,6 +112,14 @@ class Wheel(Environment):
         for options in "", "-n 2":
             self.assertIn("2 passed", self.sh(f"python -m pytest {options}", PYTHONPATH=HOSTS / "pytest"))
         self.assertNotIn("test-", self.sh("maniac branch shop.maniac"))
+
+    def test_the_runnable_examples(self):
+        programs = sorted(ROOT.glob("clients/examples/*"))
+        self.assertTrue(programs)
+        for program in programs:
+            expected = re.sub(r"(?m)^# ", "", program.read_text().split("# Output:\n")[1])
+            self.sh(f"mkdir {program.stem}; cd {program.stem}; '{program}' > output", PYTHONPATH=HOSTS / "1.5.5")
+            self.assertEqual((self.home / program.stem / "output").read_text(), expected, program)
 
     @release_only
     def test_the_extra_supplies_duckdb(self):
@@ -240,7 +249,7 @@ class Archives(Environment):
         self.assertEqual(version, packages.VERSION + "\n")
 
     def test_the_duckdb_repository(self):
-        repository = self.unpack("*-duckdb-repository.tar.gz")
+        repository = self.unpack("*-duckdb-repository-*.tar.gz")
         signed, unsigned = (text.replace("/opt", str(self.home)) for label, text in blocks("install.md") if label == "sql")
         self.sh("sqlite3 app.db 'CREATE TABLE t(n INTEGER PRIMARY KEY); INSERT INTO t VALUES (7)'")
 

@@ -3,7 +3,7 @@
 const fs = require('node:fs')
 const path = require('node:path')
 
-const loadablePath = path.join(__dirname, 'lib', 'maniac.so')
+const loadablePath = path.join(__dirname, 'lib', process.platform === 'darwin' ? 'maniac.dylib' : 'maniac.so')
 const duckdbPath = path.join(__dirname, 'lib', 'maniac.duckdb_extension')
 
 // A connection with the extension for each driver's class.

@@ -65,9 +65,11 @@ fn too_old(version: c_int) -> Option<CString> {
 
 /// The entry point for later connections. An auto-extension must return exactly `SQLITE_OK`:
 /// otherwise SQLite skips the remaining ones, and `sqlite3_open` fails with extended result codes.
+/// A program that links the extension statically registers this function.
 ///
 /// # Safety
 /// Called by SQLite with a connection and its function table.
+#[unsafe(export_name = "sqlite3_maniac_auto_init")]
 pub unsafe extern "C" fn auto_init(
     db: *mut ffi::sqlite3,
     error: *mut *mut c_char,

@@ -125,7 +125,9 @@ pub fn run_as_init() -> Result<Option<u8>> {
     if process::id() != 1 {
         return Ok(None);
     }
-    let words: Vec<_> = [env::current_exe()?.into()].into_iter().chain(env::args_os().skip(1)).collect();
+    // Without /proc, the name that has started this process must do.
+    let program = env::current_exe().ok().map(OsString::from).or_else(|| env::args_os().next());
+    let words: Vec<_> = program.into_iter().chain(env::args_os().skip(1)).collect();
     let command = Application::start(&words)?;
     loop {
         match wait(WaitOptions::NOHANG).map_err(io::Error::from)? {

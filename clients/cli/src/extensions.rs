@@ -10,6 +10,10 @@ use crate::failure::{Failure, Result};
 #[allow(unsafe_code)]
 pub fn load(db: &Connection, libraries: &[PathBuf]) -> Result {
     libraries.iter().try_for_each(|library| {
+        if cfg!(feature = "static") {
+            let reason = "this maniac is linked statically, and has no dynamic loader. Use the one in the tarball";
+            return Err(Failure::new(Kind::Input, format!("cannot load {}: {reason}", library.display())));
+        }
         // The dynamic loader does not look for a bare name in the working directory.
         let path = if library.is_file() { std::path::absolute(library)? } else { library.clone() };
         // SAFETY: the user has named the library, and no SQL of theirs runs while loading is allowed.

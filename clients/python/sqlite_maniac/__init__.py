@@ -14,6 +14,7 @@ import json
 import os
 import pathlib
 import sqlite3
+import sys
 import time
 import urllib.parse
 from collections.abc import Iterator
@@ -34,12 +35,15 @@ _POLL_SECONDS = 0.02
 
 def loadable_path() -> str:
     """Returns the path of the SQLite extension."""
-    return str(_LIB / "maniac.so")
+    return str(_LIB / ("maniac.dylib" if sys.platform == "darwin" else "maniac.so"))
 
 
 def duckdb_path() -> str:
-    """Returns the path of the DuckDB extension."""
-    return str(_LIB / "maniac.duckdb_extension")
+    """Returns the path of the DuckDB extension. Raises `FileNotFoundError` in a wheel for musl."""
+    path = _LIB / "maniac.duckdb_extension"
+    if not path.exists():
+        raise FileNotFoundError(f"{path} is missing: the wheel for musl has no DuckDB extension. Run mirrors on glibc")
+    return str(path)
 
 
 def load(connection: Any) -> None:

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use rusqlite::{Connection, LoadExtensionGuard};
+use rusqlite::Connection;
 
 use crate::error::{Error, Result};
 
@@ -22,7 +22,15 @@ fn find(name: &str) -> Result<PathBuf> {
     directories.iter().find_map(|directory| directory.join(name).canonicalize().ok()).ok_or_else(|| {
         let searched: Vec<_> = directories.iter().map(|directory| directory.display().to_string()).collect();
         let searched = searched.join(", ");
-        Error::Open(format!("maniac: unavailable: {name} is not in {searched}: set MANIAC_LIB_DIR to its directory"))
+        let advice = match cfg!(target_env = "musl") && name.ends_with(".duckdb_extension") {
+            true => {
+                "mirrors load it into DuckDB, and only the packages for glibc have it. Install one of those, or set"
+            }
+            false => "set",
+        };
+        Error::Open(format!(
+            "maniac: unavailable: {name} is not in {searched}: {advice} MANIAC_LIB_DIR to its directory"
+        ))
     })
 }
 
@@ -38,25 +46,46 @@ pub fn duckdb_extension() -> Result<PathBuf> {
 /// connection has the VFS `maniac` and the `maniac_*` functions.
 ///
 /// # Errors
-/// Fails if `maniac.so` cannot be found or loaded.
+/// Fails if `maniac.so`, or `maniac.dylib` on macOS, cannot be found or loaded.
 pub fn load() -> Result<()> {
     loader().map(drop)
 }
 
 /// Returns the connection that has loaded the extension.
-#[allow(unsafe_code)]
 fn loader() -> Result<&'static Mutex<Connection>> {
     static LOADER: OnceLock<Mutex<Connection>> = OnceLock::new();
     if let Some(loader) = LOADER.get() {
         return Ok(loader);
     }
-    let (connection, path) = (Connection::open_in_memory()?, find("maniac.so")?);
+    let connection = connect_with_extension()?;
+    Ok(LOADER.get_or_init(|| Mutex::new(connection)))
+}
+
+#[cfg(not(feature = "static"))]
+#[allow(unsafe_code)]
+fn connect_with_extension() -> Result<Connection> {
+    let (connection, path) = (Connection::open_in_memory()?, find(&format!("maniac{}", env::consts::DLL_SUFFIX))?);
     // SAFETY: the library is Maniac's, and the connection runs no SQL while it may load one.
     unsafe {
-        let _guard = LoadExtensionGuard::new(&connection)?;
+        let _guard = rusqlite::LoadExtensionGuard::new(&connection)?;
         connection.load_extension(path, None::<&str>)?;
     }
-    Ok(LOADER.get_or_init(|| Mutex::new(connection)))
+    Ok(connection)
+}
+
+#[cfg(feature = "static")]
+#[allow(unsafe_code)]
+fn connect_with_extension() -> Result<Connection> {
+    use std::ffi::{c_char, c_int};
+
+    use rusqlite::ffi::{sqlite3, sqlite3_api_routines};
+
+    unsafe extern "C" {
+        fn sqlite3_maniac_auto_init(_: *mut sqlite3, _: *mut *mut c_char, _: *const sqlite3_api_routines) -> c_int;
+    }
+    // SAFETY: the function is an entry point that opens no connection itself.
+    unsafe { rusqlite::auto_extension::register_auto_extension(sqlite3_maniac_auto_init)? };
+    Ok(Connection::open_in_memory()?)
 }
 
 /// Returns the store beside a followed file, even if the file is lost.

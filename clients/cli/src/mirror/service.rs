@@ -267,7 +267,9 @@ impl Observer for MirrorObserver {
         // The databases of different processes may have the same name.
         let name = |row: &Value| format!("{}/{}", self.name, row["database"].as_str().unwrap_or_default());
         let rows = rows(&self.ask(&json!({"action": "storage"})));
-        rows.iter().map(|row| json!({"database": name(row), "bytes": row["bytes"], "snapshots": row["snapshots"]})).collect()
+        rows.iter()
+            .map(|row| json!({"database": name(row), "bytes": row["bytes"], "snapshots": row["snapshots"]}))
+            .collect()
     }
 
     fn tiers(&self) -> Vec<Value> {
