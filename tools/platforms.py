@@ -46,12 +46,12 @@ class Platform(test_packages.Environment):
 
 
 class Arm(Platform):
-    """The programs run under QEMU with pages of 64 KiB, the largest that Arm has."""
+    """Pages have 4 KiB. With larger ones, QEMU 7.2 refuses a shared mapping beyond a file's end."""
 
     target = "aarch64-unknown-linux-gnu"
 
     def emulated(self, name, program):
-        self.write(name, f'#!/bin/sh\nexec qemu-aarch64 -p 65536 -L "{HOSTS}/arm/root" "{program}" "$@"\n')
+        self.write(name, f'#!/bin/sh\nexec qemu-aarch64 -L "{HOSTS}/arm/root" "{program}" "$@"\n')
         (self.home / name).chmod(0o755)
         return self.home / name
 
