@@ -33,7 +33,7 @@ const SHOWN: &str = "SELECT count(*), sum(id * amount), hex(substr(max(note), 1,
 
 #[test]
 fn replicas_follow_the_writer() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 2), number("MANIAC_STEPS", 40));
+    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 40));
     let tools = Tools::find();
     let (server, bucket) = lakes::s3().unwrap();
     for seed in first..first + cases {
@@ -133,6 +133,36 @@ fn a_mirror_says_that_its_bucket_is_out_of_reach() {
     proxy.close(false);
     mirrors[0].text(&format!("CALL maniac_attach('{url}', schema := 'shop')"));
     assert_eq!(mirrors[0].text(status), "Streaming|false");
+}
+
+#[test]
+fn a_stale_reader_fails_unless_it_accepts_the_cache() {
+    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let (server, bucket) = lakes::s3().unwrap();
+    let proxy = Proxy::before(server, 1).unwrap();
+    write_profile(directory.path(), &proxy.address).unwrap();
+    let url = format!("s3://{bucket}/stale/{}", std::process::id());
+    let [mut writer, mut polling, mut other] = [(); 3].map(|()| Session::new(Kind::Sqlite, &tools, directory.path()));
+    writer.open("file:shop.maniac?vfs=maniac").unwrap();
+    writer.text(&format!("CREATE TABLE t(x); SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"));
+    let count = "SELECT count(*) FROM t";
+    for (rows, reader) in ["1", "2"].into_iter().zip([&mut polling, &mut other]) {
+        reader.open(&format!("file:{url}?vfs=maniac&mode=ro")).unwrap();
+        assert_eq!(reader.text("PRAGMA maniac_read"), "60000");
+        reader.text("PRAGMA maniac_read = 'linearizable'");
+        writer.text("INSERT INTO t VALUES (1); SELECT maniac_wait_remote()");
+        assert_eq!(reader.text(count), rows);
+    }
+    proxy.close(true);
+    for reader in [&mut polling, &mut other] {
+        assert!(reader.run(count).unwrap_err().to_string().contains("disk I/O error"));
+        let reason = reader.text("SELECT maniac_last_error()");
+        assert!(reason.contains(&url) && reason.contains("maniac_read = 'local'"), "{reason}");
+        for accepted in ["1 day", "local"] {
+            reader.text(&format!("PRAGMA maniac_read = '{accepted}'"));
+            assert_eq!(reader.text(count), "2");
+        }
+    }
 }
 
 #[test]

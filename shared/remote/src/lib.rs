@@ -34,7 +34,8 @@ pub use client::probe::{has_backup, probe};
 pub use client::runtime::new_runtime;
 pub use erase::erase;
 pub use error::RemoteError;
-pub use restore::replica::{is_url, replica, replica_failure};
+pub use restore::freshness::{Freshness, replica_failure};
+pub use restore::replica::{is_url, replica};
 pub use restore::staging::restore;
 pub use upload::aside::{History, histories};
 pub use upload::background::{

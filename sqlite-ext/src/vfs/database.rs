@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use maniac_base::{BranchId, Kind, Version, duration};
 use maniac_connection::{ConnectionId, Level, Process, StoreCommitter, Target};
 use maniac_history::Stream;
+use maniac_remote::Freshness;
 use maniac_sqlite_host::private_connection::encode_uri_part;
 use maniac_store::{Durability, OpenOptions, QueueTicket, Snapshot, Store, VersionRef};
 use rusqlite::ffi;
@@ -49,12 +50,18 @@ pub enum Pragma {
     Row(String),
 }
 
+/// A connection's state for the replica of a bucket.
+struct Replica {
+    /// Reopens the replica after the bucket is uploaded again.
+    request: Request,
+    freshness: Freshness,
+}
+
 pub struct Database {
     pub connection: maniac_connection::Database,
     /// The stream that was used last. Its cached schemas serve a consumer that polls.
     stream: Option<Stream>,
-    /// For a replica of a bucket, the request that reopens it after the bucket is uploaded again.
-    bucket: Option<Request>,
+    replica: Option<Replica>,
     /// When the store's upload settings were last checked.
     last_upload_poll: Instant,
     /// True if SQLite shares this file with a second connection, which may want another branch.
@@ -109,11 +116,11 @@ impl Database {
         let at = at.or(request.has_no_locks.then(|| store.branch_head(branch)).transpose()?);
         let target = Target { branch, at, read_only: request.read_only };
         let connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
-        let bucket = request.path.to_str().is_some_and(maniac_remote::is_url).then(|| request.clone());
+        let is_replica = request.path.to_str().is_some_and(maniac_remote::is_url);
         Ok(Database {
             connection,
             stream: None,
-            bucket,
+            replica: is_replica.then(|| Replica { request: request.clone(), freshness: Freshness::default() }),
             last_upload_poll: Instant::now(),
             is_shared: false,
             is_at_fixed_version: at.is_some(),
@@ -210,18 +217,28 @@ impl Database {
                            store with cache=private";
             return Err(VfsError::input(message).on_opening());
         }
-        if let Some(request) = &self.bucket
-            && self.connection.level() == Level::Unlocked
-            && !self.store().is_in_place()
-        {
+        if self.connection.level() == Level::Unlocked {
+            self.refresh_replica()?;
+        }
+        Ok(self.connection.lock(level, connection.map(ConnectionId))?)
+    }
+
+    /// Enforces the staleness bound of a bucket's replica, and reopens one that was discarded.
+    fn refresh_replica(&mut self) -> VfsResult<()> {
+        let Some(Replica { request, freshness }) = &mut self.replica else { return Ok(()) };
+        let store = self.connection.store();
+        if !self.is_at_fixed_version {
+            freshness.wait(store, &request.path.to_string_lossy())?;
+        }
+        if !store.is_in_place() {
             let again = Database::open(Database::open_store(request)?, request)?;
-            if again.store().id() != self.store().id() {
+            if again.store().id() != store.id() {
                 let message = format!("{} now contains a different store: open it again", request.path.display());
                 return Err(VfsError::new(Kind::Unavailable, message));
             }
-            *self = again;
+            *self = Database { replica: self.replica.take(), ..again };
         }
-        Ok(self.connection.lock(level, connection.map(ConnectionId))?)
+        Ok(())
     }
 
     /// Lowers the lock level. If SQLite was refused the write lock and now releases all locks,
@@ -260,7 +277,10 @@ impl Database {
                 Ok(Pragma::Unhandled)
             }
             ("maniac_read", value) => {
-                let staleness = self.connection.max_staleness();
+                let staleness = match &mut self.replica {
+                    Some(replica) => &mut replica.freshness.max_staleness,
+                    None => self.connection.max_staleness(),
+                };
                 if let Some(value) = value {
                     *staleness = max_staleness(value)?;
                 }

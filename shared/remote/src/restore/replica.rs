@@ -29,6 +29,7 @@ use crate::client::state::BucketState;
 use crate::error::{RemoteError, io};
 use crate::files::{self, host_disk};
 use crate::format::{StoredCheckpoint, StoredPack, StoredPiece};
+use crate::restore::freshness::{record_current, record_failure};
 use crate::restore::staging::{GENERATION, restore_from};
 
 /// The interval at which the bucket's root is polled.
@@ -85,7 +86,9 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
         // There is no replica yet, or the bucket has a new generation of files.
         (follower.lock, follower.store) = (None, None);
         files::remove_directory(disk, &path)?;
+        let started_ms = disk.now_ms();
         restore_from(&follower.bucket, &path, None, FetchMode::OnDemand, true, &|_, _| true)?;
+        record_current(disk, &path, started_ms);
         record_failure(disk, &path, None);
     }
     let store = Store::open_with(&path, open_options(), key)?;
@@ -102,31 +105,6 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
         tracing::warn!(%error, "cannot start the replica thread");
     }
     Ok(store)
-}
-
-/// Returns the error of the last poll of a replica's bucket by any process, if that poll failed.
-pub fn replica_failure(replica: &Store) -> Option<String> {
-    files::read_text(&*host_disk(), &failure_path(replica.path())).ok()
-}
-
-/// Stores or clears the error that `replica_failure` reports.
-fn record_failure(disk: &dyn Disk, store: &Path, error: Option<&RemoteError>) {
-    let recorded = match error {
-        None => files::remove(disk, &failure_path(store)),
-        Some(error) => {
-            if disk.stat(&failure_path(store)).is_err() {
-                tracing::error!(%error, "a replica no longer follows its bucket; retrying");
-            }
-            files::write(disk, &failure_path(store), error.to_string().as_bytes())
-        }
-    };
-    if let Err(error) = recorded {
-        tracing::warn!(%error, "cannot record the state of a replica");
-    }
-}
-
-fn failure_path(store: &Path) -> PathBuf {
-    store.with_extension("failure")
 }
 
 /// Takes the lock that serializes creating, opening and removing a replica.
@@ -207,10 +185,14 @@ impl Follower {
         if self.lock.is_none() {
             return Ok(true);
         }
+        let started_ms = disk.now_ms();
         let state = BucketState::read_since(&self.bucket, self.state.as_ref(), should_continue)?;
         let state = match state {
             Some(state) => state,
-            None if self.state.is_some() => return Ok(true),
+            None if self.state.is_some() => {
+                record_current(disk, &self.path, started_ms);
+                return Ok(true);
+            }
             None => return Err(RemoteError::Empty { url: self.bucket.url().to_owned() }),
         };
         if files::read_text(disk, &self.path.join(GENERATION)).ok() != Some(state.generation()) {
@@ -252,6 +234,7 @@ impl Follower {
         if has_new_checkpoint {
             store.pruner().keep_newest(CHECKPOINTS)?;
         }
+        record_current(disk, &self.path, started_ms);
         self.state = Some(state);
         Ok(true)
     }
