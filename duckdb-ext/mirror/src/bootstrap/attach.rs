@@ -8,9 +8,9 @@ use maniac_host::sessions::Lease;
 use maniac_iceberg::prepare_lake;
 use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::Tables;
+use maniac_model::schema::{OnMismatch, Tables};
 use maniac_model::sql::{literal, sql};
-use maniac_sink::state::StoredOptions;
+use maniac_sink::state::{State, StoredOptions};
 use maniac_sink::{
     Connection, Continuity, Discontinuity, MaintenanceChange, MaintenanceSettings, Target, new_owner, state,
 };
@@ -76,6 +76,13 @@ pub fn attach(
         options.on_mismatch = options.on_mismatch.or(Some(state.on_mismatch));
     }
     let on_mismatch = options.on_mismatch.or(state.as_ref().map(|state| state.on_mismatch)).unwrap_or_default();
+    if let (Some(link), Some(state)) = (&options.link, state)
+        && link.lake == target
+        && state.on_mismatch != on_mismatch
+        && !options.resync
+    {
+        check_flushed(&session, &link.hot, state)?;
+    }
     let stored = match (&state, &options.config) {
         (Some(_), None) => session.with_lakes_paused(|session| Mapper::read(session, &target))?,
         _ => None,
@@ -116,6 +123,20 @@ pub fn attach(
     let hot = lake_tier.as_ref().map(LakeTier::hot_target);
     let iceberg = IcebergExport::open(applier.connection(), wants_iceberg, hot, mirror.listing.clone())?;
     Ok((Pipeline::new(applier, audit, lake_tier, iceberg), loaded))
+}
+
+/// Fails if the lake tier would apply versions under another `on_mismatch` than the hot tier did.
+/// Under `Error`, all applied values have fitted, so every policy gives the same rows.
+fn check_flushed(session: &Lease, hot: &Target, lake: &State) -> Result<()> {
+    let (_, hot) = session.with_lakes_paused(|session| state::find(session, hot))?;
+    if lake.on_mismatch == OnMismatch::Error || hot.is_none_or(|hot| hot.version <= lake.version) {
+        return Ok(());
+    }
+    Err(Error::input(format!(
+        "on_mismatch cannot change, because the lake lacks the versions after {}: attach with on_mismatch := '{}' \
+         and call maniac_flush first, or add resync := true",
+        lake.version, lake.on_mismatch
+    )))
 }
 
 /// Resumes a running mirror from what its lake has now. Of its `former` state, only the definitions
