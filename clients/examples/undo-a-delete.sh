@@ -3,9 +3,9 @@
 set -eu
 
 # A service would run `maniac follow app.db` all the time. This records one commit.
-commit() { sqlite3 app.db "$1" && maniac follow app.db --once >/dev/null; }
+commit() { sqlite3 app.db "$1" >/dev/null && maniac follow app.db --once >/dev/null; }
 
-commit "CREATE TABLE orders(id INTEGER PRIMARY KEY, customer TEXT); INSERT INTO orders VALUES (1, 'ada')"
+commit "PRAGMA journal_mode = WAL; CREATE TABLE orders(id INTEGER PRIMARY KEY, customer TEXT); INSERT INTO orders VALUES (1, 'ada')"
 commit "DELETE FROM orders"
 commit "INSERT INTO orders VALUES (2, 'grace')"
 

@@ -233,22 +233,22 @@ def resync_and_branch():
     maniac("follow", "app.db", "--once")
     db.executescript("INSERT INTO t VALUES (1, 1); INSERT INTO t VALUES (2, 2)")
     maniac("branch", "app.db", "fix")
-    for flags in ["--apply"], ["--sql"], ["--branch", "fix"]:
+    for flags in ["--apply", "--assume-locks"], ["--sql"], ["--branch", "fix"]:
         assert "several transactions" in revert(2, *flags, code=1)
     assert "--yes" in subprocess.run([MANIAC, "revert", "app.db", "2"], check=True, capture_output=True, text=True).stderr
     revert(2, "--branch", "fix", "--yes", "--table", "t", "--key", 1)
     db.execute("INSERT INTO t VALUES (3, 3)")
     assert [row["op"] for row in maniac_json("merge", "app.db", "fix")] == ["DELETE"]
-    assert maniac_json("merge", "app.db", "fix", "--apply")["rows"] == 1
+    assert maniac_json("merge", "app.db", "fix", "--apply", "--assume-locks")["rows"] == 1
     assert value(db, "SELECT group_concat(id) FROM t") == "2,3" and value(db, "PRAGMA journal_mode") == "delete"
-    maniac("merge", "app.db", "fix", "--apply", code=3)
+    maniac("merge", "app.db", "fix", "--apply", "--assume-locks", code=3)
 
 
 def foreign_files():
-    def refused(text):
+    def refused(text, *flags):
         files = lambda: [path.read_bytes() for path in sorted(pathlib.Path().glob("app.db*")) if path.is_file()]
         before = files()
-        message = revert(2, "--apply", "--yes", code=1)
+        message = revert(2, "--apply", "--yes", *flags, code=1)
         assert text in message and files() == before, message
 
     def start(setup):
@@ -265,9 +265,14 @@ def foreign_files():
     pathlib.Path("app.db-tshm").touch()
     refused("-tshm")
     os.remove("app.db-tshm")
+    for mode in "DELETE", "WAL":
+        start(f"PRAGMA journal_mode = {mode};")
+        with contextlib.closing(connect("app.db?vfs=unix-none")) as unlocked:
+            unlocked.executescript("PRAGMA locking_mode = EXCLUSIVE; BEGIN; INSERT INTO u VALUES (2)")
+            refused("--assume-locks")
     start("""CREATE TABLE t(v, body TEXT); INSERT INTO t VALUES (1, 'a'); CREATE INDEX near ON t(v) WHERE 0; PRAGMA writable_schema = ON;
         UPDATE sqlite_schema SET sql = 'CREATE INDEX near ON t(libsql_vector_idx(v))' WHERE name = 'near';""")
-    refused("index near")
+    refused("index near", "--assume-locks")
     for prefix in "", "SELECT 1 WHERE 0; ; /* comment */":
         failed = subprocess.run([MANIAC, "sql", "app.db", f"{prefix} SELECT count(*) FROM t"], capture_output=True, text=True)
         assert failed.returncode == 1 and 'index "near"' in failed.stderr, failed
@@ -364,6 +369,8 @@ def random_histories(journal_mode="wal", follower=Service):
                     commit(db, sql)
                     later, is_independent = [*later, sql], is_independent and not values & written
                 flag, arguments = rng.choice(["--apply", "--apply", "--sql"]), (f"{start}..{end}", *COUNTER, "--yes")
+                if flag == "--apply" and journal_mode != "wal":
+                    arguments += ("--assume-locks",)
                 print(seed, case, flag, mistakes, later)
                 undo(flag, *arguments) if is_independent else revert(*arguments, flag, code=3)
             history += later if is_independent else mistakes + later

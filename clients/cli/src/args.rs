@@ -415,6 +415,10 @@ pub struct Repair {
     /// Change the followed file, in one transaction. Its application may be running
     #[arg(long)]
     pub apply: bool,
+    /// Confirm that the application is stopped or takes POSIX locks, as SQLite does by default.
+    /// --apply needs this unless the file is in WAL mode
+    #[arg(long, requires = "apply")]
+    pub assume_locks: bool,
     /// Print the statements instead of running them
     #[arg(long, conflicts_with = "apply")]
     pub sql: bool,

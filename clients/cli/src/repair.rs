@@ -4,12 +4,13 @@ use std::io::{BufWriter, Write, stdout};
 use std::path::Path;
 use std::time::Duration;
 
+use maniac_base::Kind;
 use serde_json::Value;
 use sqlite_maniac::rusqlite::{Connection, OpenFlags};
 
 use crate::args::Repair;
 use crate::context::{Context, Session};
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::{diff_view, extensions, signals};
 
 /// SQLite's own growing pauses would seldom find the lock of a busy application free.
@@ -27,14 +28,33 @@ pub fn open_file(context: &Context, session: &Session, store: &Path, args: &Repa
     // The checks need the file's current header, and the repair should be a version of its own.
     session.value("SELECT maniac_follow(?)", [followed_file(session)?.unwrap_or_default()])?;
     let path = session.value("SELECT maniac_writable_file()", [])?;
+    let path = path.as_str().unwrap_or_default();
+    if !args.assume_locks {
+        check_posix_locks(session, path)?;
+    }
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_URI;
-    let mut db = Connection::open_with_flags_and_vfs(path.as_str().unwrap_or_default(), flags, c"unix")?;
+    let mut db = Connection::open_with_flags_and_vfs(path, flags, c"unix")?;
     db.busy_handler(Some(|pauses| pauses < MAX_BUSY_PAUSES && signals::sleep(BUSY_PAUSE).is_ok()))?;
     extensions::load(&db, &args.load)?;
     // This also reads the text encoding, which ATTACH needs.
     db.execute_batch("PRAGMA synchronous = FULL")?;
     db.execute("ATTACH ? AS maniac", [context.locate(store)?.uri(None, None) + "&mode=ro"])?;
     Ok(Session::of(db))
+}
+
+/// Fails unless the file's writers must take POSIX locks. SQLite's VFSes without them have no shared
+/// memory, so they use a rollback journal, or a WAL without an index file.
+fn check_posix_locks(session: &Session, path: &str) -> Result {
+    let exists = |suffix| Path::new(&format!("{path}{suffix}")).exists();
+    if session.value("SELECT journal_mode FROM maniac_follower", [])? == "wal" && (exists("-shm") || !exists("-wal")) {
+        return Ok(());
+    }
+    let message = format!(
+        "{path} was not changed, because it has no shared WAL, and a writer without POSIX locks (nolock=1, \
+         unix-dotfile, unix-flock, sql.js) could corrupt it. If the application is stopped or uses SQLite's default \
+         locks, add --assume-locks"
+    );
+    Err(Failure::new(Kind::Input, message))
 }
 
 pub fn print_diff(context: &Context, session: &Session, request: &Value) -> Result {
