@@ -13,7 +13,7 @@ use crate::follower::is_running;
 use crate::status_file::StatusFile;
 
 /// A follower without a heartbeat for this long is suspended, or blocked by its disk.
-const HEARTBEAT_TIMEOUT_MS: i64 = 15_000;
+const HEARTBEAT_TIMEOUT_NS: u64 = 15_000_000_000;
 
 /// The declaration of `maniac_follower`.
 pub const FOLLOWER: Relation = Relation {
@@ -40,7 +40,9 @@ pub fn follower(store: &Arc<Store>) -> Result<Rows, FollowError> {
         _ if !is_running(store)? => "stopped",
         Some(error) if error.kind() == Kind::Full => "paused",
         Some(_) => "error",
-        None if store.now_ms() - status.heartbeat_ms > HEARTBEAT_TIMEOUT_MS => "unresponsive",
+        None if store.disk().monotonic_ns().saturating_sub(status.heartbeat_ns) > HEARTBEAT_TIMEOUT_NS => {
+            "unresponsive"
+        }
         None if TaskLock::is_taken(&**store.disk(), store.path(), Task::AwaitCheckpoint)? => "waiting",
         None if status.progress.0 < status.progress.1 => "comparing",
         None if corruption.is_some() => "corrupt",

@@ -49,8 +49,8 @@ pub struct Status {
     checked: (u64, u64),
     /// Changes while the follower works on something that has no other measure of progress.
     last_work: u64,
-    /// When the follower was last active, in milliseconds since the Unix epoch.
-    pub heartbeat_ms: i64,
+    /// When the follower was last active, by the monotonic clock, which no one can set.
+    pub heartbeat_ns: u64,
     pub is_wal: bool,
     /// The device and the inode of the followed file's directory.
     pub directory: (u64, u64),
@@ -116,7 +116,7 @@ impl StatusFile {
     }
 
     pub fn heartbeat(&self) -> Result<()> {
-        self.write(&Os.now_ms().to_le_bytes(), at::HEARTBEAT)
+        self.write(&Os.monotonic_ns().to_le_bytes(), at::HEARTBEAT)
     }
 
     /// Writes a heartbeat that also restarts the timeouts of waiting callers.
@@ -147,7 +147,7 @@ impl StatusFile {
             progress: (number(at::COMPARED_BYTES), number(at::TOTAL_BYTES)),
             checked: (number(at::CHECKED_BYTES), number(at::CHECKED_BYTES + 8)),
             last_work: number(at::LAST_WORK),
-            heartbeat_ms: number(at::HEARTBEAT) as i64,
+            heartbeat_ns: number(at::HEARTBEAT),
             is_wal: bytes[at::IS_WAL] == 1,
             directory: (number(at::DIRECTORY), number(at::DIRECTORY + 8)),
             error: error.map(String::from_utf8_lossy).map(|error| {
