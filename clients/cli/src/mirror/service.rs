@@ -74,6 +74,11 @@ impl MirrorService {
         if let Some(limit) = &settings.memory_limit {
             socket.execute(&format!("SET memory_limit = {}", literal(limit)))?;
         }
+        let has_remote_files = settings.data_path.as_deref().and_then(Path::to_str).is_some_and(is_url);
+        if settings.lake.is_some() && !has_remote_files {
+            // DuckDB would keep the files that maintenance deletes, up to its memory limit.
+            socket.execute("SET enable_external_file_cache = false")?;
+        }
         settings.setup.iter().try_for_each(|sql| socket.execute(sql))?;
         settings.lake.iter().try_for_each(|lake| self.attach_lake(duckdb, lake))?;
         socket.ask(&json!({"action": "set_label", "label": label}))?;
