@@ -176,9 +176,8 @@ fn start_s3() -> io::Result<Server> {
         return start_s3s_fs(&program.to_string_lossy(), port);
     }
     let root = workspace_root();
-    let shell = "PYTHONPATH=\"$1\" \"$2\" -m moto.server -H 127.0.0.1 -p \"$3\" 2>/dev/null";
-    let (packages, python) = (root.join(".venv/hosts/s3"), root.join(".venv/bin/python"));
-    let child = guarded(shell, &[&packages.to_string_lossy(), &python.to_string_lossy(), &port.to_string()])?;
+    let shell = "PYTHONPATH=\"$1/.venv/hosts/s3\" \"$1/.venv/bin/python\" \"$1/sql-tests/hosts/s3_server.py\" \"$2\" 2>/dev/null";
+    let child = guarded(shell, &[&root.to_string_lossy(), &port.to_string()])?;
     let address = format!("127.0.0.1:{port}");
     eventually(|| make_bucket(&address).map_err(|error| error.to_string()))?;
     Ok(Server { _child: child, address })
