@@ -7,23 +7,10 @@ import os
 import random
 import sys
 
-
-def set_clock(seconds):
-    with open("clock.new", "w") as file:
-        file.write(f"+{seconds:.3f}\n")
-    os.replace("clock.new", "clock")
-
+from fake_clock import fake_clock_of_children, set_clock
 
 if "FAKETIME_TIMESTAMP_FILE" not in os.environ:
-    set_clock(0)
-    os.environ.update(
-        LD_PRELOAD="/usr/$LIB/faketime/libfaketimeMT.so.1",
-        FAKETIME_TIMESTAMP_FILE=os.path.abspath("clock"),
-        FAKETIME_NO_CACHE="1",
-        FAKETIME_FORCE_MONOTONIC_FIX="0",
-        DONT_FAKE_MONOTONIC="1",
-        NO_FAKE_STAT="1",
-    )
+    fake_clock_of_children()
     os.execv(sys.executable, [sys.executable, *sys.argv])
 
 import contextlib

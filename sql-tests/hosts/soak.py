@@ -1,4 +1,4 @@
-"""Runs `maniac serve` beside PocketBase and Gitea, in real time. Its resources must level off.
+"""Runs `maniac serve` beside PocketBase and Gitea. Its resources must level off.
 
 The service uploads to an S3 server, and runs a mirror with views, a lake and a publisher. The
 applications keep their data at a constant size. `make soak` runs this in an empty directory, which
@@ -21,13 +21,15 @@ import boto3
 from matplotlib import pyplot
 
 import applications
+from fake_clock import fake_clock_of_children, set_clock
 from following import MANIAC, ROOT, maniac, maniac_json, run_case
 from monitored import free_port
 from polling import eventually
 
-# A bucket gets one checkpoint an hour, and keeps expired objects for another. Its size therefore
-# repeats each hour from the third hour on.
-MINUTES = float(os.environ.get("MANIAC_MINUTES", 240))
+MINUTES = float(os.environ.get("MANIAC_MINUTES", 60))
+# A bucket gets one checkpoint an hour, and keeps expired objects for another, so its size repeats
+# each hour from the third hour on. The wall clock therefore runs this many times as fast.
+CLOCK_RATE = 8
 #: The peak of the last quarter may exceed that of the quarter before by this factor. A size that
 #: grows in proportion to the time has 1.33.
 MAX_GROWTH = 1.1
@@ -35,26 +37,28 @@ S3 = f"http://127.0.0.1:{free_port()}"
 CONFIG = f"""
 [[database]]
 file = "data.db"
-retention = "2 minutes"
+retention = "16 minutes"
 remote = "s3://soak/pocketbase"
 remote_options = {{ endpoint = "{S3}", allow_http = true }}
 
 [[database]]
 file = "app.db"
-retention = "2 minutes"
+retention = "16 minutes"
 remote = "s3://soak/gitea"
 remote_options = {{ endpoint = "{S3}", allow_http = true }}
 
 [[mirror]]
 file = "data.db"
 config = "views.toml"
+# At this rate, DuckDB's default would checkpoint only a few times a day.
+setup = ["SET wal_autocheckpoint = '256 KB'"]
 
 [[mirror]]
 file = "app.db"
 name = "archive"
 lake = "sqlite:lake/catalog.sqlite"
 data_path = "lake/files"
-options = {{ tables = ["issue", "comment"], snapshot_retention = "2 minutes" }}
+options = {{ tables = ["issue", "comment"], snapshot_retention = "16 minutes" }}
 
 [[publish]]
 file = "data.db"
@@ -113,13 +117,12 @@ def consume_events(posts):
 
 
 def megabytes(pattern):
-    """Omits DuckDB's write-ahead log, which at this rate takes half a day to reach its limit."""
     total = 0
     for directory in pathlib.Path().glob(pattern):
         for folder, _, names in os.walk(directory):
             for name in names:
                 with contextlib.suppress(FileNotFoundError):
-                    total += 0 if name.endswith(".duckdb.wal") else os.stat(f"{folder}/{name}").st_size
+                    total += os.stat(f"{folder}/{name}").st_size
     return total / 1e6
 
 
@@ -129,8 +132,6 @@ def measure(processes, s3):
         status = dict(line.split(":", 1) for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines())
         figures[f"memory in MB: {name}"] = int(status["RssAnon"].split()[0]) / 1e3
         figures[f"descriptors: {name}"] = len(os.listdir(f"/proc/{pid}/fd"))
-    wal = sum(file.stat().st_size for file in pathlib.Path().glob("*-mirrors/*.wal")) / 1e6
-    assert wal < 2 * 64, "a mirror checkpoints DuckDB's write-ahead log at 64 MiB"
     for name, pattern in ("stores", "*.maniac"), ("native mirror", "data.db.maniac-mirrors"), ("lake", "lake"):
         figures[f"disk in MB: {name}"] = megabytes(pattern)
     pages = s3.get_paginator("list_objects_v2").paginate(Bucket="soak")
@@ -176,6 +177,7 @@ def soak():
     pathlib.Path("maniac.toml").write_text(CONFIG)
     pathlib.Path("views.toml").write_text(VIEWS)
     os.mkdir("lake")
+    fake_clock_of_children()
     with contextlib.ExitStack() as stack:
 
         def start(log, *command):
@@ -183,7 +185,7 @@ def soak():
             stack.callback(process.terminate)
             return process
 
-        start(os.devnull, ROOT / ".venv/bin/python", "-m", "moto.server", "-H", "127.0.0.1", "-p", S3.rsplit(":")[-1])
+        start(os.devnull, ROOT / ".venv/bin/python", ROOT / "sql-tests/hosts/s3_server.py", S3.rsplit(":")[-1])
         s3 = boto3.client("s3", endpoint_url=S3, region_name="us-east-1")
         eventually(lambda: s3.create_bucket(Bucket="soak"), retried=Exception)
         posting, tracking = blog(stack.enter_context(applications.pocketbase())[1]), tracker(stack.enter_context(applications.gitea())[1])
@@ -194,6 +196,7 @@ def soak():
         with open("soak.csv", "w", buffering=1) as table:
             for step in range(int(MINUTES * 30)):
                 time.sleep(max(0, began + 2 * step - time.monotonic()))
+                set_clock(2 * step * (CLOCK_RATE - 1))
                 next(posting)
                 if step % 5 == 0:
                     next(tracking)
