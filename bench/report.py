@@ -63,36 +63,6 @@ def freshness(area, axes):
     axes.set_xlim(left=0)
 
 
-def lag(area, axes):
-    for name, cells in rows(area, "greatest lag in ms, in second"):
-        axes.plot(*series(cells, r"\d+"), label=name)
-    axes.set(title="Lag under a mixed load", xlabel="second", ylabel="greatest lag, ms", yscale="log")
-
-
-def by_target(area, axes, column):
-    lines = {}
-    for size, cells in rows(area, column):
-        lines.setdefault(cells["target"]["text"], []).append((numbers(size)[0], cells[column]["numbers"][0]))
-    for target, points in lines.items():
-        axes.plot(*zip(*points), marker="o", label=target)
-
-
-def updates(area, axes):
-    by_target(area, axes, "median of the last five")
-    axes.set(title="Random updates", xlabel="rows in the table", ylabel="us a row", xscale="log", ylim=(0, None))
-
-
-def schema_changes(area, axes):
-    by_target(area, axes, "one ALTER (p50), ms")
-    axes.set(title="One ALTER TABLE, until the mirror shows it", xlabel="tables", ylabel="ms", xscale="log", yscale="log")
-
-
-def store_size(area, axes):
-    for name, cells in rows(area, "MB in the directory, after commits"):
-        axes.plot(*series(cells, r"[\d,]+"), marker="o", label=f"compression={name}")
-    axes.set(title="A store that retains nothing", xlabel="commits", ylabel="MB", ylim=(0, None))
-
-
 def branch_creation(area, axes):
     for name, cells in rows(area, "creating a branch, us"):
         middle, least, _ = cells["creating a branch, us"]["numbers"]
@@ -102,10 +72,6 @@ def branch_creation(area, axes):
 
 CHARTS = {
     "hattrick": [frontier, freshness],
-    "mixed": [lag],
-    "updates": [updates],
-    "schema": [schema_changes],
-    "life": [store_size],
     "store": [branch_creation],
 }
 

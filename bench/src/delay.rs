@@ -15,8 +15,20 @@ use maniac_sql_tests::{Kind, Session, Tools, Value};
 
 use crate::engine::{Engine, scratch};
 use crate::figures::{Table, median, percentile};
-use crate::mirrors::{MIRRORS, Mirror};
 use crate::{Outcome, scale};
+
+struct Mirror {
+    name: &'static str,
+    lake: bool,
+    options: &'static str,
+}
+
+const MIRRORS: &[Mirror] = &[
+    Mirror { name: "native, streaming", lake: false, options: ", mode := 'streaming'" },
+    Mirror { name: "native, micro_batch (the default)", lake: false, options: "" },
+    Mirror { name: "DuckLake, streaming", lake: true, options: ", mode := 'streaming'" },
+    Mirror { name: "DuckLake, micro_batch (the default)", lake: true, options: "" },
+];
 
 const PER_SECOND: u64 = 200;
 

@@ -8,7 +8,6 @@ use rustix::time::ClockId;
 
 use crate::engine::{Engine, scratch};
 use crate::figures::{Table, median, number, processor_seconds};
-use crate::sizes::checkpoint;
 use crate::{Outcome, scale};
 
 const ROUNDS: usize = 7;
@@ -183,4 +182,15 @@ fn updates(work: &mut Work, turn: u64) -> Outcome<u64> {
         update.execute([work.dice.below(work.rows / 5 / TURNS) as i64 + 1])?;
     }
     Ok(count)
+}
+
+/// Waits for a checkpoint of the head. The store may already be writing an older one.
+fn checkpoint(store: &Connection) -> Outcome<()> {
+    let head: i64 = store.query_row("SELECT latest_version FROM maniac_store", [], |row| row.get(0))?;
+    let behind = "SELECT coalesce(checkpoint_version, 0) < ?1 FROM maniac_store";
+    while store.query_row(behind, [head], |row| row.get(0))? {
+        store.query_row("SELECT maniac_checkpoint()", [], |_| Ok(()))?;
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
+    Ok(())
 }

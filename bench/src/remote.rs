@@ -157,29 +157,6 @@ fn upload(directory: &Path, rows: u64, server: &str, url: &str, options: &str) -
     Ok(connection)
 }
 
-/// A store of ten gigabytes, opened before its pages are here.
-pub fn lazy() -> Outcome<String> {
-    let ((server, bucket), directory, rows) = (lakes::s3()?, scratch()?, 10_000_000 / scale());
-    let url = format!("s3://{bucket}/lazy");
-    let connection = upload(directory.path(), rows, server, &url, &options(server))?;
-    let bytes: f64 = connection.query_row("SELECT pack_bytes FROM maniac_store", [], |row| row.get(0))?;
-    let mut times = Vec::new();
-    for round in 1..=5 {
-        let mut lazy = session(directory.path());
-        let began = Instant::now();
-        lazy.run(&format!("SELECT maniac_restore('{url}', '{round}.maniac', NULL, '{{\"fetch\": \"on_demand\"}}')"))?;
-        lazy.open(&format!("file:{round}.maniac?vfs=maniac"))?;
-        assert_eq!(lazy.run(&format!("SELECT body FROM t WHERE id = {}", rows / 6 * round))?.len(), 1);
-        times.push(number(began.elapsed().as_secs_f64() * 1e3));
-    }
-    Ok(format!(
-        "## A lazy restore\n\nA store of {} MB in s3s-fs. From the start of `sqlite3`, over `maniac_restore` with `fetch` \
-         `on_demand`, to a row found by its key, five times: {} ms.\n",
-        number(bytes / 1e6),
-        times.join(", ")
-    ))
-}
-
 /// A store of a gigabyte: restored, and read in the bucket.
 fn restore(server: &str, bucket: &str, options: &str) -> Outcome<String> {
     let directory = scratch()?;

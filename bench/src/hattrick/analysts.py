@@ -12,7 +12,7 @@ if engine == 'sqlite':
     connect = lambda: sqlite3.connect(file)
 else:
     import duckdb
-    # More than one thread serves neither side on two cores (bench/results/mixed.md).
+    # More than one thread serves neither side on two cores.
     main = duckdb.connect(file, config={'allow_unsigned_extensions': 'true', 'threads': '1'})
     connect = main.cursor
 

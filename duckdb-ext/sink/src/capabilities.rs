@@ -12,7 +12,7 @@ pub struct Capabilities {
     pub direct_writes: Option<String>,
 }
 
-/// Costs in nanoseconds, measured by `bench/run.sh large` and `updates` on a table with one
+/// Costs in nanoseconds, measured for design notes 029 and 037 on a table with one
 /// numeric and one text column. Only their ratios matter, because more columns raise all of them.
 #[derive(Debug)]
 pub struct Costs {
