@@ -22,6 +22,8 @@ BREW := $(shell brew --prefix 2>/dev/null)
 export PATH := $(BREW)/opt/sqlite/bin:$(BREW)/bin:$(PATH)
 export LIBRARY_PATH := $(BREW)/opt/sqlite/lib:$(LIBRARY_PATH)
 endif
+# The setup compiles no Python module, so each must be cached at its first import.
+unexport PYTHONDONTWRITEBYTECODE
 # Property tests have the same cases in every run. `make torture` draws new ones.
 export PROPTEST_RNG_SEED ?= 1
 
@@ -95,7 +97,7 @@ test-musl: setup-test-musl ## build the packages and the image for musl, and tes
 test-macos: setup-test-macos ## on Linux: compile for macOS, and test its portable code paths
 	tools/portable.sh
 
-verify: check test-hosts test ## run the checks and both tiers of tests, as CI does
+verify: check test-hosts test ## run the checks and both tiers of tests
 
 check: setup-check deny-tool proto-check ## check the format, lints, licences and advisories
 	.venv/bin/ruff check
@@ -135,7 +137,7 @@ torture: setup build ## run the random tests with new seeds for MINUTES=30; SUIT
 	@$(PYTHON) tools/torture.py --minutes '$(MINUTES)' $(if $(JOBS),--jobs '$(JOBS)') \
 	    $(if $(SEED),--seed '$(SEED)') $(if $(SCALE),--scale '$(SCALE)') $(SUITES)
 
-soak: setup-soak build ## run a service beside real applications for four hours, and plot its resources
+soak: setup-soak build ## run a service beside real applications for an hour, and plot its resources
 	rm -rf $(BUILD)/soak && mkdir -p $(BUILD)/soak
 	cd $(BUILD)/soak && PYTHONPATH=$(CURDIR)/.venv/hosts/s3:$(CURDIR)/.venv/hosts/plots \
 	    /usr/bin/python3 $(CURDIR)/sql-tests/hosts/soak.py $(CURDIR)/dist/maniac soak

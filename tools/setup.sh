@@ -32,7 +32,7 @@ build) level=1 ;;
 demo | check | dist | manual | trino | spark | consumers) level=2 ;;
 test-fast | test-arm | test-musl) level=3 ;;
 test | test-macos) level=4 ;;
-test-hosts | test-dist | soak | bench) level=5 ;;
+test-hosts | test-dist | soak | bench | wagtail) level=5 ;;
 *) echo "usage: tools/setup.sh NAME, where NAME is a make target such as build, demo or test" >&2 && exit 2 ;;
 esac
 system=$(uname -s)
@@ -77,8 +77,9 @@ component() {
     pins "$1" | cmp -s - ".venv/installed/$1" || components="$components $1" listing="$listing  in .venv/: $2\n"
 }
 
-# The requirement files name every package, so that no unpinned package is installed.
-pip() { .venv/bin/python -m pip install -q --disable-pip-version-check --no-deps "$@"; }
+# The requirement files name every package, so that no unpinned package is installed. Python
+# compiles the few modules that are used when it first imports them.
+pip() { .venv/bin/python -m pip install -q --disable-pip-version-check --no-deps --no-compile "$@"; }
 
 # Installs packages into a directory of their own, .venv/hosts/NAME.
 pip_host() {
@@ -137,7 +138,7 @@ install_ruff() { pip "ruff==$RUFF_VERSION"; }
 install_actionlint() { conda_host actionlint "actionlint=$ACTIONLINT_VERSION"; }
 install_duckdb() { pip_host "$DUCKDB_VERSION" "duckdb==$DUCKDB_VERSION"; }
 install_other_duckdbs() { for version in $OTHER_DUCKDB_VERSIONS; do pip_host "$version" "duckdb==$version"; done; }
-install_consumers() { pip_host consumers --no-compile -r tools/requirements-consumers.txt; }
+install_consumers() { pip_host consumers -r tools/requirements-consumers.txt; }
 install_events() { pip_host events -r tools/requirements-events.txt; }
 install_gdal() { pip_host gdal -r tools/requirements-gdal.txt; }
 install_iceberg() { pip_host iceberg -r tools/requirements-iceberg.txt; }
@@ -260,7 +261,6 @@ if [ $level -ge 5 ]; then
     component gdal "GDAL, which writes GeoPackages"
     component sail "Sail, which reads Iceberg tables"
     component orms "Django, SQLAlchemy and Alembic"
-    component wagtail "Wagtail, a Django application with many migrations"
     component pocketbase "PocketBase, an application with SQLite built in"
     component gitea "Gitea, another such application; needs micromamba"
     component actionlint "actionlint, which checks the workflows; needs micromamba"
@@ -281,6 +281,7 @@ if [ "$1" = consumers ]; then
     component events "clients for Kafka and NATS"
     component consumers "Flink, Kafka Connect, Debezium and Pathway"
 fi
+case $1 in wagtail) component wagtail "Wagtail, a Django application with many migrations" ;; esac
 case $1 in check) component ruff "ruff $RUFF_VERSION" ;; esac
 case $1 in dist | test-dist | test-macos) component dist "Zig and cargo-zigbuild" ;; esac
 if [ "$1" = dist ]; then

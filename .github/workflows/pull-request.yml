@@ -16,13 +16,21 @@ env:
   CARGO_INCREMENTAL: "0"
 
 jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - uses: ./.github/actions/setup
+      - run: make check
+
   linux:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
-      - run: make verify
+      - run: .ci/run
 
   macos:
     runs-on: macos-15

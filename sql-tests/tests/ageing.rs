@@ -3,6 +3,7 @@
 use maniac_sql_tests::python::run_cases;
 
 #[test]
+#[ignore = "it takes several minutes; `make torture` runs it"]
 fn stores_and_buckets_level_off() {
     run_cases(
         "ageing.py",
@@ -11,6 +12,7 @@ fn stores_and_buckets_level_off() {
 }
 
 #[test]
+#[ignore = "it takes several minutes; `make torture` runs it"]
 fn tiers_level_off() {
     run_cases("ageing.py", &["tiers", "idle_tiers"]);
 }

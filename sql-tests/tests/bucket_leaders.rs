@@ -151,6 +151,7 @@ fn a_new_leader_sends_no_page_that_is_there() {
 }
 
 #[test]
+#[ignore = "it takes several minutes; `make torture` runs it"]
 fn a_new_leader_of_an_encrypted_store_without_retention_resends_no_page() {
     leaders_send_only_what_has_changed("&keyfile=key", "SELECT maniac_retain(0), maniac_compress('zstd')");
 }

@@ -20,6 +20,7 @@ fn random_commits_lose_their_answers() {
 }
 
 #[test]
+#[ignore = "it takes several minutes; `make torture` runs it"]
 fn random_commits_of_tiers_are_cut() {
     run_cases(PROGRAM, &["tier_cuts"]);
 }

@@ -9,11 +9,13 @@ fn random_snapshots_are_thinned_as_documented() {
 }
 
 #[test]
+#[ignore = "it takes several minutes; `make torture` runs it"]
 fn random_lakes_level_off() {
     run_cases("lake_ageing.py", &["levelling"]);
 }
 
 #[test]
+#[ignore = "it takes several minutes; `make torture` runs it"]
 fn compaction_leaves_a_large_file_alone() {
     run_cases("lake_ageing.py", &["a_hot_row", "small_files_that_are_cleaner_than_the_large_one", "appended_rows"]);
 }

@@ -83,6 +83,7 @@ fn alembic_migrates_online() {
 }
 
 #[test]
+#[ignore = "it takes several minutes; `make torture` runs it"]
 fn wagtail_migrates_online_beside_a_writer() {
     run(tempfile::tempdir().unwrap().path(), "online_wagtail.py", &[]);
 }
