@@ -20,7 +20,6 @@ fn run_in(python: impl AsRef<std::ffi::OsStr>, directory: &Path, script: &str, a
         .args(arguments)
         .current_dir(directory)
         .env("PYTHONPATH", format!("{0}/orms:{0}/wagtail", root.join(".venv/hosts").display()))
-        .env("PYTHONDONTWRITEBYTECODE", "1")
         .env("EXTENSION", Tools::find().sqlite_extension())
         .output()
         .expect("python starts");
