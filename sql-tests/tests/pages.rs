@@ -89,6 +89,7 @@ fn run(page: &str) -> usize {
     let ports = [(); 4].map(|()| Port::reserve().unwrap());
     let text = on_free_ports(&std::fs::read_to_string(workspace_root().join(page)).unwrap(), &ports);
     let text = text.replace("/tmp/maniac-bucket", &directory.path().join("bucket").to_string_lossy());
+    let text = text.replace(".venv/tools/ducklake.duckdb_extension", &tools.ducklake.to_string_lossy());
     // A page shows who leads, and that must hold on a machine that stalls.
     let text = text.replace(r#""listen":"#, r#""election_timeout": "20 seconds", "listen":"#);
     let blocks = blocks(&text);
