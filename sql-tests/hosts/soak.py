@@ -132,6 +132,8 @@ def measure(processes, s3):
         status = dict(line.split(":", 1) for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines())
         figures[f"memory in MB: {name}"] = int(status["RssAnon"].split()[0]) / 1e3
         figures[f"descriptors: {name}"] = len(os.listdir(f"/proc/{pid}/fd"))
+    wal = sum(file.stat().st_size for file in pathlib.Path().glob("*-mirrors/*.wal")) / 1e6
+    assert wal < 2 * 64, "a mirror checkpoints DuckDB's write-ahead log at 64 MiB"
     for name, pattern in ("stores", "*.maniac"), ("native mirror", "data.db.maniac-mirrors"), ("lake", "lake"):
         figures[f"disk in MB: {name}"] = megabytes(pattern)
     pages = s3.get_paginator("list_objects_v2").paginate(Bucket="soak")
