@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 
+from descriptors import open_paths
 from following import (
     MANIAC,
     STORE,
@@ -462,8 +463,7 @@ def the_same_process_has_the_file_open():
             with contextlib.closing(connect(f"{STORE}?vfs=maniac")) as follower:
                 value(follower, "SELECT maniac_follow('app.db')")
         assert b"locked" in elsewhere("db().execute('BEGIN IMMEDIATE')").stderr, "this process has kept its locks"
-        links = [os.path.realpath(link) for link in pathlib.Path("/proc/self/fd").iterdir()]
-        assert links.count(os.path.realpath("app.db")) <= 3, "descriptors are reused"
+        assert open_paths().count(os.path.realpath("app.db")) <= 3, "descriptors are reused"
         db.execute("COMMIT")
         db.close()
         assert not WAL.exists(), "a follower that has stopped holds no lock"
@@ -478,9 +478,8 @@ def nothing_is_written():
     before = [(read(name), os.stat(name).st_mtime_ns) for name in ("app.db", WAL, SHM)]
     with Service() as follower:
         catch_up()
-        for descriptor in pathlib.Path(f"/proc/{follower.process.pid}/fd").iterdir():
-            if os.path.basename(os.path.realpath(descriptor)) in ("app.db", WAL.name, SHM.name):
-                assert not descriptor.lstat().st_mode & 0o200, "the file is open for writing"
+        written = set(map(os.path.basename, open_paths(follower.process.pid, writable=True)))
+        assert written and not written & {"app.db", WAL.name, SHM.name}, f"these are open for writing: {written}"
     assert before == [(read(name), os.stat(name).st_mtime_ns) for name in ("app.db", WAL, SHM)]
     assert os.stat(STORE).st_mode & 0o027 == 0, "the store is as private as the file"
 

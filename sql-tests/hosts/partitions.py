@@ -10,6 +10,7 @@ import subprocess
 import threading
 import time
 
+from descriptors import open_paths
 from following import MANIAC, Service, connect, fails, maniac, run_case, value
 from monitored import free_port
 from polling import eventually
@@ -46,10 +47,8 @@ class Cluster:
         rows = [line.split() for line in pathlib.Path("/proc/net/tcp").read_text().splitlines()[1:]]
         sockets = {f"socket:[{row[9]}]" for row in rows if tuple(int(end[-4:], 16) for end in row[1:3]) == ports}
         for node, process in list(self.processes.items()):
-            for descriptor in pathlib.Path(f"/proc/{process}/fd").iterdir():
-                with contextlib.suppress(FileNotFoundError):
-                    if os.readlink(descriptor) in sockets:
-                        return node
+            if sockets.intersection(open_paths(process)):
+                return node
 
     def accept(self, proxy, node, port):
         while True:

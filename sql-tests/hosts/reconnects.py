@@ -7,6 +7,7 @@ import sqlite3
 import subprocess
 import sys
 
+from descriptors import open_paths
 from polling import eventually
 
 loader = sqlite3.connect(":memory:")
@@ -32,8 +33,7 @@ def values(name="shop.maniac"):
 
 
 def open_files():
-    links = [pathlib.Path(os.path.realpath(link)) for link in pathlib.Path("/proc/self/fd").iterdir()]
-    return [link for link in links if link.is_relative_to(os.getcwd())]
+    return [path for path in open_paths() if pathlib.Path(path).is_relative_to(os.getcwd())]
 
 
 def insert():

@@ -13,6 +13,7 @@ import sys
 import threading
 import urllib.parse
 
+from descriptors import open_paths
 from following import DIST, ROOT, connect, run_case
 from polling import eventually
 
@@ -76,13 +77,6 @@ class DuckDB:
 
     def threads(self):
         return subprocess.getoutput(f"cat /proc/{self.process.pid}/task/*/comm 2>/dev/null").splitlines()
-
-    def open_paths(self):
-        paths = []
-        for descriptor in pathlib.Path(f"/proc/{self.process.pid}/fd").iterdir():
-            with contextlib.suppress(FileNotFoundError):
-                paths.append(os.readlink(descriptor))
-        return paths
 
     def kill(self):
         self.process.kill()
@@ -293,12 +287,12 @@ def many(suffix, count):
     assert db("SELECT count(*) FROM maniac_tenants() WHERE error IS NULL") == [(count,)]
     threads = db.threads()
     assert len(threads) < (56 if suffix == ".db" else 16) + os.cpu_count(), sorted(threads)
-    eventually(lambda: not any("tenants/000" in path and ".maniac" in path for path in db.open_paths()))
+    eventually(lambda: not any("tenants/000" in path and ".maniac" in path for path in open_paths(db.process.pid)))
     for path in paths:
         write(path, "UPDATE orders SET amount = 20")
     db.reaches("SELECT sum(amount)::BIGINT FROM memory.tenants.orders", [(20 * count,)])
     assert db("SELECT count(*) FROM maniac_status() WHERE errors > 0") == [(0,)]
-    held = [path for path in db.open_paths() if path.endswith((".db", "-wal", "-shm")) and "/tenants/" in path]
+    held = [path for path in open_paths(db.process.pid) if path.endswith((".db", "-wal", "-shm")) and "/tenants/" in path]
     assert len(held) < 190, "the descriptors of closed files are kept"
     return db, paths
 
@@ -312,7 +306,7 @@ def many_stores():
     db("CALL maniac_wait('tenants')")
     for path in paths[1:40]:
         db(f"FROM maniac_query_at('tenants__{path[8:11]}', 'SELECT 1 FROM orders', at := 1)")
-    eventually(lambda: not any(paths[0] in path for path in db.open_paths()))
+    eventually(lambda: not any(paths[0] in path for path in open_paths(db.process.pid)))
     db("CALL maniac_pause('tenants__000')")
     write("backup.maniac", "UPDATE orders SET amount = 22")
     for name in os.listdir(paths[0]):
