@@ -13,12 +13,10 @@ mod hattrick;
 mod keys;
 mod litestream;
 mod pages;
-mod pg_ivm;
 mod remote;
 mod scan;
 mod sqlite;
 mod store;
-mod views;
 mod writers;
 
 use std::error::Error;
@@ -96,7 +94,6 @@ fn main() -> ExitCode {
         Some("scan") => scan::run(),
         Some("analytics") => analytics::run(),
         Some("keys") => keys::run(),
-        Some("views") => views::run(),
         Some("pages") => pages::run(),
         _ => Err("usage: maniac-bench NAME, where NAME is one of those in bench/run.sh".into()),
     };
