@@ -187,14 +187,23 @@ fn restore_and_continue(fixture: &str) {
     assert_eq!(text(&mut session, "SELECT * FROM shop"), "1 lamp 1.0");
 }
 
-/// `fixtures/write.sh` shows how the archive was written.
 #[test]
 fn a_store_a_bucket_and_mirrors_of_79f61ba7_open_and_continue() {
+    open_and_continue("79f61ba7");
+}
+
+#[test]
+fn a_store_a_bucket_and_mirrors_of_0_1_0_open_and_continue() {
+    open_and_continue("0.1.0");
+}
+
+/// `fixtures/write.sh` shows how the archive of a build was written.
+fn open_and_continue(build: &str) {
     const ORDERS: &str = "SELECT id, cents FROM orders";
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
     let directory = directory.path();
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/79f61ba7.tar.gz");
-    assert!(Command::new("tar").args(["-xzf", archive]).current_dir(directory).status().unwrap().success());
+    let archive = format!("{}/fixtures/{build}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    assert!(Command::new("tar").args(["-xzf", &archive]).current_dir(directory).status().unwrap().success());
     let url = format!("file://{}/bucket", directory.display());
     let open = |store: &str, parameters: &str| {
         let mut session = Session::new(Kind::Sqlite, &tools, directory);
