@@ -13,6 +13,7 @@ import json
 import os
 import pathlib
 import random
+import sqlite3
 import subprocess
 import sys
 import time
@@ -33,6 +34,9 @@ CLOCK_RATE = 8
 #: The peak of the last quarter may exceed that of the quarter before by this factor. A size that
 #: grows in proportion to the time has 1.33.
 MAX_GROWTH = 1.1
+#: The lake is saturated for this part of the run. DuckDB's memory levels off only after thousands
+#: of batches (findings/duckdb-eviction-queues-grow.sh), and Gitea alone causes too few.
+PEAK = 1 / 5
 S3 = f"http://127.0.0.1:{free_port()}"
 CONFIG = f"""
 [[database]]
@@ -99,6 +103,16 @@ def tracker(request):
             request("DELETE", f"{path}/{number - 20}")
         if number >= 20:
             yield
+
+
+def saturate_lake(deadline):
+    """Updates an issue and a comment in Gitea's file 20 times a second, until `deadline`."""
+    with contextlib.closing(sqlite3.connect("app.db", timeout=60)) as db:
+        while time.monotonic() < deadline:
+            with db:
+                for table in "issue", "comment":
+                    db.execute(f"UPDATE {table} SET updated_unix = updated_unix + 1 WHERE id = (SELECT max(id) FROM {table})")
+            time.sleep(0.05)
 
 
 def consume_events(posts):
@@ -197,6 +211,8 @@ def soak():
         processes, began, samples, posts = processes_of(service), time.monotonic(), [], {}
         with open("soak.csv", "w", buffering=1) as table:
             for step in range(int(MINUTES * 30)):
+                if step < PEAK * MINUTES * 30:
+                    saturate_lake(began + 2 * step)
                 time.sleep(max(0, began + 2 * step - time.monotonic()))
                 set_clock(2 * step * (CLOCK_RATE - 1))
                 next(posting)
