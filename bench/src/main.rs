@@ -11,9 +11,7 @@ mod etcd;
 mod figures;
 mod hattrick;
 mod keys;
-mod litestream;
 mod pages;
-mod remote;
 mod scan;
 mod sqlite;
 mod store;
@@ -89,7 +87,6 @@ fn main() -> ExitCode {
         Some("hattrick") => rows(arguments.get(1)).and_then(hattrick::run),
         Some("lake_cost") => script("lake_cost.py"),
         Some("large_file") => script("large_file.py"),
-        Some("remote") => remote::run(),
         Some("cluster") => cluster::run(),
         Some("scan") => scan::run(),
         Some("analytics") => analytics::run(),
