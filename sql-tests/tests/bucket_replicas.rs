@@ -126,9 +126,17 @@ fn a_mirror_says_that_its_bucket_is_out_of_reach() {
         proxy.close(is_closed);
         mirrors.iter_mut().for_each(|mirror| becomes(mirror, status, wanted));
     }
+    for (rows, mirror) in ["1", "2"].into_iter().zip(&mut mirrors) {
+        writer.text("INSERT INTO t VALUES (1); SELECT maniac_wait_remote()");
+        mirror.text("CALL maniac_wait('shop')");
+        assert_eq!(mirror.text("SELECT count(*) FROM shop.t"), rows);
+    }
     // One that begins after an outage knows nothing of it.
     proxy.close(true);
-    mirrors.iter_mut().for_each(|mirror| becomes(mirror, status, "Error|true"));
+    for mirror in &mut mirrors {
+        becomes(mirror, status, "Error|true");
+        mirror.refuses("CALL maniac_wait('shop')", "refreshing the cache failed");
+    }
     mirrors.iter_mut().for_each(|mirror| mirror.kill().unwrap());
     proxy.close(false);
     mirrors[0].text(&format!("CALL maniac_attach('{url}', schema := 'shop')"));
@@ -157,12 +165,38 @@ fn a_stale_reader_fails_unless_it_accepts_the_cache() {
     for reader in [&mut polling, &mut other] {
         assert!(reader.run(count).unwrap_err().to_string().contains("disk I/O error"));
         let reason = reader.text("SELECT maniac_last_error()");
-        assert!(reason.contains(&url) && reason.contains("maniac_read = 'local'"), "{reason}");
+        assert!(reason.contains(&url) && reason.contains("maniac_read=local"), "{reason}");
         for accepted in ["1 day", "local"] {
             reader.text(&format!("PRAGMA maniac_read = '{accepted}'"));
             assert_eq!(reader.text(count), "2");
         }
     }
+
+    let attach = |parameters| format!("ATTACH 'file:{url}?vfs=maniac&mode=ro&{parameters}' AS cached");
+    for parameters in ["maniac_read=0", "maniac_read=0&immutable=1", "maniac_read=0&at=0%20seconds%20ago"] {
+        other.run(&attach(parameters)).unwrap_err();
+        assert!(other.text("SELECT maniac_last_error()").contains("maniac_read=local"), "{parameters}");
+    }
+    for (parameters, rows) in [("maniac_read=local", "2"), ("maniac_read=0&at=1", "0")] {
+        other.text(&attach(parameters));
+        assert_eq!(other.text("SELECT count(*) FROM cached.t; DETACH cached"), rows);
+    }
+}
+
+#[test]
+fn an_unwritable_directory_is_not_blamed_on_the_bucket() {
+    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let mut session = Session::new(Kind::Sqlite, &tools, directory.path());
+    let url = format!("file://{}/bucket", directory.path().display());
+    session.open("file:shop.maniac?vfs=maniac").unwrap();
+    session.text(&format!("CREATE TABLE t(x); SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"));
+    if cfg!(target_os = "linux") {
+        // Not even root may create a directory there.
+        session.refuses(&format!("SELECT maniac_restore('{url}', '/sys/restored.maniac')"), "maniac: unavailable:");
+    }
+    std::fs::write(directory.path().join("file"), "").unwrap();
+    let error = session.open(&format!("file:{url}?vfs=maniac&mode=ro&cache_dir=file/cache")).unwrap_err().to_string();
+    assert!(error.contains("maniac: unavailable:") && error.contains("MANIAC_CACHE_DIR"), "{error}");
 }
 
 #[test]

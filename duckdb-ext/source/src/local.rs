@@ -25,6 +25,7 @@ use maniac_model::source::Key;
 use maniac_model::source::{
     Backlog, Commit, Commits, Heads, Identity, Row, Source, SourceTable, TableChange, TableFilter, TableScan,
 };
+use maniac_remote::Freshness;
 
 const ROWS_PER_READ: usize = 2048;
 
@@ -69,6 +70,10 @@ impl Source for LocalSource {
             None => maniac_follow::catch_up(&self.store(), timeout),
         };
         followed.map_err(of_follower)?;
+        if maniac_remote::is_url(&self.identity.location) {
+            let polled = Freshness::new(Some(Duration::ZERO)).wait(&self.store(), &self.identity.location);
+            polled.map_err(|error| Error::with_kind(error.kind(), error.to_string()))?;
+        }
         self.store().cluster_node().wait_for_pending().map_err(of_store)?;
         self.store().replication_target().read_within(Duration::ZERO).map_err(of_store)
     }

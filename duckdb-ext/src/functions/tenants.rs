@@ -143,9 +143,14 @@ pub fn mirrors(set: &TenantSet) -> Vec<Arc<Mirror>> {
 pub fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
     let deadline = Instant::now() + timeout;
     set.scan(Scan::Until(deadline))?;
+    // Tenants with a URL are branches of one store, so one poll of its bucket or cluster serves all.
+    let is_polled = std::cell::Cell::new(false);
     let wait_for = |mirror: &Mirror| {
         let remaining = || deadline.saturating_duration_since(Instant::now());
-        mirror.source.catch_up(remaining().max(MIN_CATCH_UP))?;
+        if !is_polled.get() {
+            mirror.source.catch_up(remaining().max(MIN_CATCH_UP))?;
+            is_polled.set(mirror.source.identity().location.contains("://"));
+        }
         check_tables(&mirror.wait(mirror.source.head()?, remaining())?.stopped)
     };
     let failure = |tenant: Tenant| match &tenant.mirror {

@@ -28,7 +28,8 @@ pub enum RemoteError {
     /// The prefix has no store that can be restored, but is not empty either.
     #[error("{url} has no store, but has other objects such as {object}: check the prefix, or choose an empty one")]
     NotEmpty { url: String, object: String },
-    /// The prefix has a store, but something that its newest version needs is missing.
+    /// The prefix has a store, but something that its newest version needs is missing, or the
+    /// restore cannot write to its target.
     #[error(transparent)]
     Unrestorable(Box<RemoteError>),
     /// The prefix belongs to a different store.
@@ -91,12 +92,19 @@ impl RemoteError {
         }
     }
 
+    /// Returns true if the operating system has refused a local path.
+    fn is_inaccessible_path(&self) -> bool {
+        let cause = std::error::Error::source(self).and_then(|cause| cause.downcast_ref::<std::io::Error>());
+        cause.is_some_and(|cause| cause.kind() != std::io::ErrorKind::NotFound)
+    }
+
     /// Returns the category of the error, from which the hosts derive their error codes.
     pub fn kind(&self) -> Kind {
         match self {
             RemoteError::Store(error) => error.kind(),
             RemoteError::Storage { kind, .. } => *kind,
             RemoteError::NotEmpty { .. } => Kind::Input,
+            RemoteError::Unrestorable(cause) if cause.is_inaccessible_path() => Kind::Unavailable,
             RemoteError::Unrestorable(_) => Kind::Corrupt,
             RemoteError::Empty { .. } | RemoteError::OutOfRange { .. } => Kind::NotFound,
             RemoteError::Corrupt { .. } | RemoteError::Incomplete { .. } => Kind::Corrupt,

@@ -17,7 +17,7 @@ use crate::errors::{VfsError, VfsResult, warn};
 /// The state that all databases of this process share.
 pub static PROCESS: LazyLock<Arc<Process>> = LazyLock::new(|| Process::new(warn));
 
-/// Parses the value of `PRAGMA maniac_read`. A bare number is in milliseconds, as in its result.
+/// Parses the value of `maniac_read`. A bare number is in milliseconds, as in the pragma's result.
 fn max_staleness(value: &str) -> VfsResult<Option<Duration>> {
     let age = value.parse().map(Duration::from_millis).ok().or_else(|| duration::parse(value));
     match (value.to_ascii_lowercase().as_str(), age) {
@@ -55,6 +55,16 @@ struct Replica {
     /// Reopens the replica after the bucket is uploaded again.
     request: Request,
     freshness: Freshness,
+}
+
+impl Replica {
+    /// Fails if the replica is more stale than the connection accepts.
+    fn check(&mut self, store: &Store) -> VfsResult<()> {
+        self.freshness.wait(store, &self.request.path.to_string_lossy()).map_err(|error| {
+            let remedy = "SQLite reads the cached version if the URI has maniac_read=local";
+            VfsError::new(error.kind(), format!("{error}. {remedy}"))
+        })
+    }
 }
 
 pub struct Database {
@@ -101,6 +111,15 @@ impl Database {
 
     /// Opens the requested branch and version of a store.
     pub fn open(store: Arc<Store>, request: &Request) -> VfsResult<Database> {
+        let staleness = request.maniac_read.as_deref().map(max_staleness).transpose().map_err(VfsError::on_opening)?;
+        let mut replica = request.path.to_str().is_some_and(maniac_remote::is_url).then(|| Replica {
+            request: request.clone(),
+            freshness: staleness.map_or_else(Freshness::default, Freshness::new),
+        });
+        // Only a version number means the same in a stale replica.
+        if let Some(replica) = replica.as_mut().filter(|_| !matches!(request.at, Some(VersionRef::Version(_)))) {
+            replica.check(&store)?;
+        }
         if request.at.is_some() || request.has_no_locks {
             store.cluster_node().wait_for_pending()?;
         }
@@ -115,12 +134,14 @@ impl Database {
         let at = request.at.clone().map(|at| store.refs().resolve(branch, at)).transpose()?;
         let at = at.or(request.has_no_locks.then(|| store.branch_head(branch)).transpose()?);
         let target = Target { branch, at, read_only: request.read_only };
-        let connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
-        let is_replica = request.path.to_str().is_some_and(maniac_remote::is_url);
+        let mut connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
+        if let Some(staleness) = staleness.filter(|_| replica.is_none()) {
+            *connection.max_staleness() = staleness;
+        }
         Ok(Database {
             connection,
             stream: None,
-            replica: is_replica.then(|| Replica { request: request.clone(), freshness: Freshness::default() }),
+            replica,
             last_upload_poll: Instant::now(),
             is_shared: false,
             is_at_fixed_version: at.is_some(),
@@ -225,12 +246,13 @@ impl Database {
 
     /// Enforces the staleness bound of a bucket's replica, and reopens one that was discarded.
     fn refresh_replica(&mut self) -> VfsResult<()> {
-        let Some(Replica { request, freshness }) = &mut self.replica else { return Ok(()) };
+        let Some(replica) = &mut self.replica else { return Ok(()) };
         let store = self.connection.store();
         if !self.is_at_fixed_version {
-            freshness.wait(store, &request.path.to_string_lossy())?;
+            replica.check(store)?;
         }
         if !store.is_in_place() {
+            let request = &replica.request;
             let again = Database::open(Database::open_store(request)?, request)?;
             if again.store().id() != store.id() {
                 let message = format!("{} now contains a different store: open it again", request.path.display());

@@ -26,6 +26,8 @@ pub struct Request {
     pub key: KeyChoice,
     /// The directory for the local replica, if the path is the URL of a bucket.
     pub cache_dir: Option<String>,
+    /// The initial value of `PRAGMA maniac_read`.
+    pub maniac_read: Option<String>,
     /// The plain file with which the connection stays current.
     pub follow: Option<PathBuf>,
     /// Applies only if the store is created.
@@ -33,11 +35,12 @@ pub struct Request {
 }
 
 /// Parameters of a store, and those that SQLite itself knows.
-const PARAMETERS: [&str; 15] = [
+const PARAMETERS: [&str; 16] = [
     "branch",
     "at",
     "keyfile",
     "cache_dir",
+    "maniac_read",
     "compression",
     "compression_level",
     "follow",
@@ -112,6 +115,7 @@ impl Request {
             create,
             key,
             cache_dir: parameter("cache_dir"),
+            maniac_read: parameter("maniac_read"),
             follow: parameter("follow").map(PathBuf::from),
             compression,
         })

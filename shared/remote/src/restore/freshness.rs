@@ -25,11 +25,16 @@ pub struct Freshness {
 
 impl Default for Freshness {
     fn default() -> Freshness {
-        Freshness { max_staleness: Some(DEFAULT_MAX_STALENESS), polled_ms: None }
+        Freshness::new(Some(DEFAULT_MAX_STALENESS))
     }
 }
 
 impl Freshness {
+    /// Returns a bound for a reader that knows of no poll yet.
+    pub fn new(max_staleness: Option<Duration>) -> Freshness {
+        Freshness { max_staleness, polled_ms: None }
+    }
+
     /// Waits until the replica has everything that the bucket at `url` had `max_staleness` ago, or
     /// until the replica is discarded.
     ///
@@ -49,11 +54,11 @@ impl Freshness {
                 break;
             }
             let is_late = (waited >= TIMEOUT).then(|| format!("no poll has succeeded in {TIMEOUT:?}"));
-            if let Some(cause) = replica_failure(replica).or(is_late) {
+            if let Some(reason) = replica_failure(replica).or(is_late) {
                 return Err(RemoteError::Storage {
                     url: url.to_owned(),
                     action: "refreshing the cache".into(),
-                    reason: format!("{cause}. To read the cached version, set PRAGMA maniac_read = 'local'"),
+                    reason,
                     kind: Kind::Unavailable,
                 });
             }

@@ -121,7 +121,12 @@ pub fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, RemoteE
     // An empty `cache_dir` has no absolute form, so it selects the default.
     let given = std::path::absolute(&*percent_encoding::percent_decode_str(cache_dir).decode_utf8_lossy()).ok();
     let cache = given.or_else(maniac_disk::os::cache_directory).unwrap_or_else(|| std::env::temp_dir().join("maniac"));
-    files::create_directories(disk, &cache)?;
+    files::create_directories(disk, &cache).map_err(|error| RemoteError::Storage {
+        url: bucket.url().to_owned(),
+        action: "creating the cache".into(),
+        reason: format!("{error}. Set MANIAC_CACHE_DIR to a writable directory"),
+        kind: if error.kind() == Kind::Full { Kind::Full } else { Kind::Unavailable },
+    })?;
     // A replica is private, so users who share the directory each have their own.
     let user = maniac_disk::os::process_access().user;
     Ok(cache.join(format!("{:016x}-{user}.maniac", checksum(bucket.address().as_bytes()))))
