@@ -265,7 +265,7 @@ def a_paused_owner_keeps_its_application():
 
 def a_kill_ends_the_process_group():
     instance = Instance(command=[MANIAC, "run", "app.db", "--remote", URL, "--", "sh", "-c", "sleep 600 & echo $!; wait"])
-    (grandchild,) = instance.until(instance.commits).logs("retrying").signal(SIGKILL).commits()
+    (grandchild,) = instance.until(instance.commits).logs("to be created").signal(SIGKILL).commits()
     eventually(lambda: not os.path.exists(f"/proc/{grandchild}/exe"))
 
 

@@ -81,8 +81,9 @@ def uploaded(url=BUCKET):
 def a_late_file_and_a_late_bucket():
     set_reachable(True)
     with running("follow", "last.db", "--remote", BUCKET + "2", "--enable-wal"):
-        logged("No such file")
+        logged("last.db to be created")
         insert(1, "last.db")
+    assert "error" not in LOG.read_text()
     assert uploaded(BUCKET + "2") == [1]
 
     set_reachable(False)

@@ -416,7 +416,7 @@ pub struct Repair {
     #[arg(long)]
     pub apply: bool,
     /// Confirm that the application is stopped or takes POSIX locks, as SQLite does by default.
-    /// --apply needs this unless the file is in WAL mode
+    /// --apply needs this if the file is not in WAL mode, or is locked exclusively
     #[arg(long, requires = "apply")]
     pub assume_locks: bool,
     /// Print the statements instead of running them

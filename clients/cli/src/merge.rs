@@ -89,6 +89,9 @@ fn run_repair(
         })?;
         if !context.output.json {
             eprintln!("Nothing has changed. Add --apply to make these changes in {file}.");
+            if !repair::has_posix_locks(session, &file)? {
+                eprintln!("If the application is stopped or uses SQLite's default locks, also add --assume-locks.");
+            }
         }
         return Ok(());
     }

@@ -29,8 +29,13 @@ pub fn open_file(context: &Context, session: &Session, store: &Path, args: &Repa
     session.value("SELECT maniac_follow(?)", [followed_file(session)?.unwrap_or_default()])?;
     let path = session.value("SELECT maniac_writable_file()", [])?;
     let path = path.as_str().unwrap_or_default();
-    if !args.assume_locks {
-        check_posix_locks(session, path)?;
+    if !args.assume_locks && !has_posix_locks(session, path)? {
+        let message = format!(
+            "{path} was not changed. It is not in WAL mode, or is locked exclusively, so a writer may lack POSIX \
+             locks (nolock=1, unix-dotfile, unix-flock, sql.js), and a second writer would corrupt it. If the \
+             application is stopped or uses SQLite's default locks, add --assume-locks"
+        );
+        return Err(Failure::new(Kind::Input, message));
     }
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_URI;
     let mut db = Connection::open_with_flags_and_vfs(path, flags, c"unix")?;
@@ -42,19 +47,11 @@ pub fn open_file(context: &Context, session: &Session, store: &Path, args: &Repa
     Ok(Session::of(db))
 }
 
-/// Fails unless the file's writers must take POSIX locks. SQLite's VFSes without them have no shared
-/// memory, so they use a rollback journal, or a WAL without an index file.
-fn check_posix_locks(session: &Session, path: &str) -> Result {
+/// Returns true if the file's writers must take POSIX locks. SQLite's VFSes without them have no
+/// shared memory, so they use a rollback journal, or a WAL without an index file.
+pub fn has_posix_locks(session: &Session, path: &str) -> Result<bool> {
     let exists = |suffix| Path::new(&format!("{path}{suffix}")).exists();
-    if session.value("SELECT journal_mode FROM maniac_follower", [])? == "wal" && (exists("-shm") || !exists("-wal")) {
-        return Ok(());
-    }
-    let message = format!(
-        "{path} was not changed, because it has no shared WAL, and a writer without POSIX locks (nolock=1, \
-         unix-dotfile, unix-flock, sql.js) could corrupt it. If the application is stopped or uses SQLite's default \
-         locks, add --assume-locks"
-    );
-    Err(Failure::new(Kind::Input, message))
+    Ok(session.value("SELECT journal_mode FROM maniac_follower", [])? == "wal" && (exists("-shm") || !exists("-wal")))
 }
 
 pub fn print_diff(context: &Context, session: &Session, request: &Value) -> Result {

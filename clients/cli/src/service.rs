@@ -367,7 +367,14 @@ impl Supervised for DatabaseService {
             }
             return Err(failure);
         }
-        self.log.set(vec![format!("{failure}; retrying")]);
+        let has_store = self.service.directory().is_ok_and(|directory| directory.exists());
+        match &self.service.file {
+            // Without a store, the file has not been lost: the application has yet to create it.
+            Some(file) if self.stage == Stage::AwaitingFile && !has_store => {
+                self.log.waiting(format!("waiting for {} to be created", file.display()));
+            }
+            _ => self.log.set(vec![format!("{failure}; retrying")]),
+        }
         self.store.set_failure(Some(failure));
         Ok(())
     }

@@ -33,6 +33,14 @@ impl ProblemLog {
         self.current.clear();
     }
 
+    /// Logs once that the service waits for something that is expected to happen.
+    pub fn waiting(&mut self, message: String) {
+        if !self.current.contains(&message) {
+            log(&self.context, "info", &self.subject, &message);
+        }
+        self.current = vec![message];
+    }
+
     /// Replaces the current problems.
     pub fn set(&mut self, problems: Vec<String>) {
         for problem in problems.iter().filter(|problem| !self.current.contains(problem)) {

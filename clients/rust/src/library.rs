@@ -21,7 +21,10 @@ fn find(name: &str) -> Result<PathBuf> {
     };
     directories.iter().find_map(|directory| directory.join(name).canonicalize().ok()).ok_or_else(|| {
         let searched: Vec<_> = directories.iter().map(|directory| directory.display().to_string()).collect();
-        let searched = searched.join(", ");
+        let searched = match searched.is_empty() {
+            true => "a known directory, because the program's own path is unknown".to_owned(),
+            false => searched.join(", "),
+        };
         let advice = match cfg!(target_env = "musl") && name.ends_with(".duckdb_extension") {
             true => {
                 "mirrors load it into DuckDB, and only the packages for glibc have it. Install one of those, or set"
