@@ -24,7 +24,7 @@ options="--locked --workspace --features maniac-disk/portable"
     cargo build $options --manifest-path clients/Cargo.toml --bin maniac
     cargo build --locked --workspace --manifest-path sql-tests/torture/Cargo.toml --lib
 }
-export MANIAC_DIST="$build/portable"
+export MANIAC_DIST="$build/portable" MANIAC_PORTABLE=1
 tools/dist.sh "$build/debug" "$MANIAC_DIST"
 ln -sfn "$PWD/.venv/tools" "$MANIAC_DIST/duckdb"
 

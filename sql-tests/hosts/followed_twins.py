@@ -18,7 +18,7 @@ import subprocess
 import sys
 import threading
 
-from following import MANIAC, ROOT, STORE, WITHOUT_INOTIFY, catch_up, connect, run_case, store, value
+from following import IS_PORTABLE, MANIAC, ROOT, STORE, WITHOUT_INOTIFY, catch_up, connect, run_case, store, value
 from twin_application import digest
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
@@ -145,7 +145,8 @@ def check(modes, prefix=(), follower_type=DisturbedFollower):
         position = states.index(state, position)
     counts = collections.Counter(kind for _, kind in log)
     print(len(set(states)), "states,", dict(counts))
-    assert counts["transaction"] > 0 or follower_type is RestartedFollower
+    # A follower that polls can miss every journal that is deleted, and then records comparisons.
+    assert counts["transaction"] > 0 or follower_type is RestartedFollower or IS_PORTABLE and modes == "delete" and len(log) > 1
 
 
 run_case(

@@ -16,6 +16,8 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 DIST = pathlib.Path(sys.argv[1]).parent
 MANIAC = DIST / "bin/maniac"
 STORE = "app.db.maniac"
+#: `make test-macos` sets this for a build that has the code paths of macOS.
+IS_PORTABLE = "MANIAC_PORTABLE" in os.environ
 WITHOUT_INOTIFY = ["unshare", "-r", "sh", "-c", 'echo 0 >/proc/sys/user/max_inotify_instances && exec "$@"', "-"]
 
 _loader = sqlite3.connect(":memory:")

@@ -293,8 +293,9 @@ def forks():
 def invalid_requests(other_user=None):
     db = connect(True)
     own = os.popen(f"readlink /proc/{os.getpid()}/fd/*").read()
-    sockets = [line.split() for line in open("/proc/net/unix") if "@maniac-route" in line]
-    (name,) = {"\0" + fields[7][1:] for fields in sockets if f"[{fields[6]}]" in own}
+    # The name is abstract on Linux, and a path with the code for macOS.
+    sockets = [line.split() for line in open("/proc/net/unix") if "@maniac-route" in line or " /" in line]
+    (name,) = {fields[7].replace("@", "\0", 1) for fields in sockets if f"[{fields[6]}]" in own}
 
     def reply(message):
         with socket.socket(socket.AF_UNIX) as client, contextlib.suppress(ConnectionError):

@@ -10,7 +10,7 @@ import signal
 import subprocess
 from unittest import mock
 
-from following import MANIAC, ROOT, STORE, create, duckdb, maniac, maniac_json, run_case
+from following import IS_PORTABLE, MANIAC, ROOT, STORE, create, duckdb, maniac, maniac_json, run_case
 from monitored import TOKEN, free_port, request, scrape, token_file
 from polling import eventually
 
@@ -131,7 +131,7 @@ def crashes_and_reloads():
         assert one("SELECT current_database()") == "served-app" and not os.path.exists(STORE)
         assert "Out of Memory" in maniac("query", "app.db", "SELECT list(range) FROM range(20000000)", code=1)
         (child,) = children(service)
-        assert pathlib.Path(f"/proc/{child}/oom_score_adj").read_text() == "1000\n"
+        assert IS_PORTABLE or pathlib.Path(f"/proc/{child}/oom_score_adj").read_text() == "1000\n"
         os.kill(child, signal.SIGSTOP)
         try:
             rows = insert(db)
