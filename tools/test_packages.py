@@ -124,7 +124,7 @@ class Wheel(Environment):
     @release_only
     def test_the_extra_supplies_duckdb(self):
         self.sh("maniac sql s.maniac --create 'CREATE TABLE t AS SELECT 7 AS x'")
-        query = "PATH=/none venv/bin/maniac query s.maniac 'FROM t'"
+        query = "PATH=/none venv/bin/maniac query s.maniac 'SELECT x FROM t'"
         self.assertIn("the wheel's extra `duckdb`", self.sh(query, code=1))
         wheel, pins = next(PACKAGES.glob("*.whl")), ROOT / "tools/requirements-demo.txt"
         pip = [sys.executable, "-m", "pip", "--python", self.home / "venv/bin/python"]
