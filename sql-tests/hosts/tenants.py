@@ -339,6 +339,21 @@ def branches():
         other.execute("DELETE FROM orders")
         [(version,)] = other.execute("SELECT max(version) FROM maniac_log")
     db(f"CALL maniac_wait('saas__a', version := {version})")
+
+    # One poll of a bucket makes all of its branches current.
+    url = pathlib.Path("bucket").absolute().as_uri()
+    upload = lambda: write("./saas.maniac", f"SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()")
+    write("./saas.maniac", "SELECT maniac_branch_create('tenant_c')")
+    upload()
+    db(f"CALL maniac_attach_all('{url}', branches := 'tenant_*', schema := 'cloud', combine := true)")
+    for amount in 40, 50:
+        for name in "ac":
+            write(f"./saas.maniac@tenant_{name}", f"UPDATE orders SET amount = {amount}")
+        upload()
+        db("CALL maniac_wait('cloud')")
+        assert db("SELECT DISTINCT tenant, amount FROM cloud.orders ORDER BY ALL") == [("a", amount), ("c", amount)]
+    os.rename("bucket", "moved")
+    db.fails("CALL maniac_wait('cloud')", "2 of the tenants", url)
     db.close()
 
 

@@ -235,7 +235,8 @@ def resync_and_branch():
     maniac("branch", "app.db", "fix")
     for flags in ["--apply", "--assume-locks"], ["--sql"], ["--branch", "fix"]:
         assert "several transactions" in revert(2, *flags, code=1)
-    assert "--yes" in subprocess.run([MANIAC, "revert", "app.db", "2"], check=True, capture_output=True, text=True).stderr
+    advice = subprocess.run([MANIAC, "revert", "app.db", "2"], check=True, capture_output=True, text=True).stderr
+    assert "--yes" in advice and "--assume-locks" in advice
     revert(2, "--branch", "fix", "--yes", "--table", "t", "--key", 1)
     db.execute("INSERT INTO t VALUES (3, 3)")
     assert [row["op"] for row in maniac_json("merge", "app.db", "fix")] == ["DELETE"]
