@@ -177,6 +177,49 @@ def death_after_lost_answer():
         shop.check()
 
 
+def die_after_a_batch(shop):
+    """If a batch leaves the state row closed at an older version, a restart applies it again."""
+    shop.write(), eventually(shop.sync)
+    shop.duck.kill()
+    reader = DuckDB(shop.server.catalog, maniac=False)
+    [(version, is_open)] = reader("SELECT version, open_since NOT NULL FROM lake.shop._maniac_state")
+    assert is_open or version == max(shop.past), f"the row is closed at {version}"
+    shop.start(), shop.sync()
+    shop.compare(reader, "lake.shop.", has_views=False)
+
+
+def row_closed_by_a_lost_answer():
+    shop, seen = Shop(), []
+
+    def fault(statement):
+        if seen == ["written"] and statement == b"COMMIT":
+            seen.append("lost")
+            return "cut answer"
+        seen.extend(["written"] * (b"settled at" in statement and not seen))
+
+    shop.proxy.fault = fault
+    shop.write(), shop.sync()
+    with contextlib.suppress(SqlError):
+        shop.duck(MAINTAIN)
+    assert "lost" in seen
+    die_after_a_batch(shop)
+
+
+def row_closed_by_a_reload():
+    shop = Shop()
+    # Recomputing a view would also make the next batch open the row.
+    shop.duck("CALL maniac_view_drop('shop', 'groups')")
+    shop.write(), shop.sync()
+    shop.duck("CALL maniac_pause('shop')")
+    for _ in range(3):
+        shop.write(), shop.db.executescript("SELECT maniac_retain(0); SELECT maniac_checkpoint()")
+    shop.db.executescript("SELECT maniac_gc(); SELECT maniac_retain('1 day')")
+    shop.past.clear()
+    shop.duck("CALL maniac_resume('shop')"), shop.sync()
+    assert shop.duck("SELECT count(*) FROM lake.snapshots() WHERE commit_message LIKE '%copied at%'") == [(2,)]
+    die_after_a_batch(shop)
+
+
 def set_backs():
     shop = Shop()
     # An idle mirror notices by itself. The lost commits change the schema and create catalog tables.

@@ -1,6 +1,7 @@
 //! The connection on which a mirror writes to its target.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use super::{Continuity, Locators, Owner, SchemaPin, Target};
 use maniac_host::sessions::Lease;
@@ -24,6 +25,9 @@ pub struct Connection {
     pub locators: Locators,
     /// Checks every commit to a lake. `None` for native tables.
     pub continuity: Option<Mutex<Continuity>>,
+    /// True if a transaction has tried to close the state row since a batch last opened it. A commit
+    /// that reports an error may have succeeded, so only the next opening clears the flag.
+    pub may_have_closed_row: AtomicBool,
 }
 
 impl Connection {

@@ -8,6 +8,7 @@
 //! owner, matches no row or conflicts, and is rolled back. A lake updates the row only
 //! periodically; see `ducklake/watermark.rs`.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use maniac_base::Version;
@@ -225,10 +226,10 @@ pub fn rebase(connection: &Connection, version: Version, selection: &Selection) 
         [&identity.location, &identity.store, &identity.branch, &selection.to_text()].map(|text| literal(text));
     let set = sql!(
         "source = {location}, store = {store}, branch = {branch}, branch_id = {}, selection = {selection}, \
-         version = {version}, committed = {committed}, open_since = NULL, compacting = NULL",
+         version = {version}, committed = {committed}, compacting = NULL",
         identity.branch_id
     );
-    update_row(connection, &set, Version(u64::MAX))
+    close_row(connection, &set, Version(u64::MAX))
 }
 
 /// Reads the state row of an existing mirror.
@@ -379,7 +380,7 @@ pub(crate) fn advance_open(connection: &Connection, change: VersionChange, since
 
 /// Advances a lake's state row, and marks it as closed.
 pub(crate) fn advance_closed(connection: &Connection, change: VersionChange) -> Result<()> {
-    update_row(connection, &sql!("{}, open_since = NULL", change.assignments()), change.from)
+    close_row(connection, &change.assignments(), change.from)
 }
 
 /// Writes the applied version to the state row, so that no snapshot is needed to determine it.
@@ -390,8 +391,14 @@ pub(crate) fn advance_closed(connection: &Connection, change: VersionChange) -> 
 pub fn persist_watermark(connection: &Connection, version: Version, compacting: bool) -> Result<()> {
     let committed = committed(connection, version);
     let compacting = if compacting { "epoch(now())::BIGINT" } else { "NULL" };
-    let set = sql!("version = {version}, committed = {committed}, open_since = NULL, compacting = {compacting}");
-    update_row(connection, &set, version)
+    let set = sql!("version = {version}, committed = {committed}, compacting = {compacting}");
+    close_row(connection, &set, version)
+}
+
+/// Works like [`update_row`], and marks the row as closed, so that the next batch opens it again.
+fn close_row(connection: &Connection, set: &Sql, version: Version) -> Result<()> {
+    connection.may_have_closed_row.store(true, Ordering::Relaxed);
+    update_row(connection, &sql!("{set}, open_since = NULL"), version)
 }
 
 /// Updates the state row, provided that this applier owns it and it is not newer than `version`.

@@ -100,6 +100,7 @@ pub fn attach(
         source,
         locators: Default::default(),
         continuity: continuity.map(Mutex::new),
+        may_have_closed_row: false.into(),
     };
     let sink = maniac_sink::open(connection, direct_writes, options.batching.wants_low_lag(), options.link.clone())?;
     let maintenance = options.maintenance.of(MaintenanceSettings::default());

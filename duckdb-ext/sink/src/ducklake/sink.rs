@@ -124,7 +124,9 @@ impl DuckLakeSink {
     /// Tries to write the rows directly to the catalog; see `catalog_writer`.
     fn add(&mut self, rows: &Insertions<'_>, batch: &Batch<'_>) -> Result<Prepared> {
         let lake = &mut self.lake;
-        let (Some(base), Some(last)) = (lake.applied.own(), batch.commits.last()) else { return Ok(Prepared::Ready) };
+        let (Some(base), Some(last)) = (lake.applied.own(&lake.connection), batch.commits.last()) else {
+            return Ok(Prepared::Ready);
+        };
         if rows.iter().any(|(index, _)| (batch.has_side_effects)(&batch.tables[*index].name)) {
             return Ok(Prepared::Ready);
         }
@@ -303,7 +305,7 @@ impl Transactional for DuckLakeSink {
     fn committed(&mut self, batch: &Committed<'_>) {
         let lake = &mut self.lake;
         // A lake tier updates its state row in every batch, so there is always a snapshot.
-        lake.applied.committed(batch.rows || self.maintenance.link.is_some());
+        lake.applied.committed(&lake.connection, batch.rows || self.maintenance.link.is_some());
         if lake.applied.has_other_writers() {
             lake.direct.back_off();
         }

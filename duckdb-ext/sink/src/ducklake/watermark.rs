@@ -13,7 +13,8 @@
 //! reloaded. A running applier needs only the snapshots since its failed transaction began.
 //!
 //! The first batch opens the row, and later batches refresh it periodically so that few snapshots
-//! are needed. The row is closed when the mirror is idle, detaches, or expires snapshots.
+//! are needed. The row is closed when the mirror is idle, detaches, reloads, or expires snapshots.
+//! A batch must never leave it closed, because a restart would then apply that batch again.
 //!
 //! # Fencing
 //! A new applier writes its token to the row, and alters every table by rewriting its comment. Any
@@ -21,6 +22,7 @@
 //! applier checks the token whenever the newest snapshot is not its own.
 
 use std::collections::HashSet;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
@@ -77,8 +79,8 @@ impl Watermark {
     }
 
     /// Returns the applier's last snapshot, if the next batch need not update the state row.
-    pub fn own(&self) -> Option<i64> {
-        self.last.filter(|_| self.is_recent())
+    pub fn own(&self, connection: &Connection) -> Option<i64> {
+        self.last.filter(|_| self.is_recent(connection))
     }
 
     pub fn has_other_writers(&self) -> bool {
@@ -105,13 +107,14 @@ impl Watermark {
         self.base
     }
 
-    fn is_recent(&self) -> bool {
+    fn is_recent(&self, connection: &Connection) -> bool {
         matches!(self.row, RowState::Open(since) if since.elapsed() <= ROW_PERIOD)
+            && !connection.may_have_closed_row.load(Ordering::Relaxed)
     }
 
     /// Updates the state row if a refresh is due, or if `row` forces it after a schema change.
     pub fn advance(&mut self, connection: &Connection, change: VersionChange, row: bool) -> Result<()> {
-        if row || !self.is_recent() {
+        if row || !self.is_recent(connection) {
             state::advance_open(connection, change, self.base)?;
             self.opens = true;
         }
@@ -121,8 +124,9 @@ impl Watermark {
 
     /// Records a committed batch. `changed` is true if it changed rows. An empty transaction
     /// creates no snapshot.
-    pub fn committed(&mut self, changed: bool) {
+    pub fn committed(&mut self, connection: &Connection, changed: bool) {
         if self.opens {
+            connection.may_have_closed_row.store(false, Ordering::Relaxed);
             self.row = RowState::Open(Instant::now());
         }
         // After a concurrent commit this id is too low, which only causes an ownership check.
