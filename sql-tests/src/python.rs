@@ -44,8 +44,10 @@ def rows(connection):
     return connection.execute('SELECT count(*), sum(id)::BIGINT FROM lake.shop.t').fetchone()
 ";
 
-/// A watchdog, as `timeout` gives it: an ending process that hangs fails the test.
-const TIMEOUT_SECONDS: &str = "300";
+/// Returns the time after which a script counts as hung. The scripts of `make torture` are longer.
+fn timeout() -> &'static str {
+    if std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "torture") { "30m" } else { "5m" }
+}
 
 /// A directory with a store that has a table of 1,000 rows, and its writer.
 pub struct Host {
@@ -84,7 +86,7 @@ impl Host {
     pub fn python(&self, version: &str, script: &str) -> Output {
         let root = workspace_root();
         Command::new("timeout")
-            .args(["--signal=KILL", TIMEOUT_SECONDS])
+            .args(["--signal=KILL", timeout()])
             .arg(root.join(".venv/bin/python"))
             .args(["-c", &format!("{CONNECT}{script}")])
             .current_dir(self.directory.path())
