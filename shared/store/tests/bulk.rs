@@ -154,6 +154,27 @@ fn a_kill_or_a_power_loss_at_any_call_leaves_all_or_nothing() {
     }
 }
 
+/// The next checkpoint restores the pruned manifests from their copies.
+#[test]
+fn an_interrupted_pruning_leaves_no_gap() {
+    for call in 1.. {
+        let world = World::new(call);
+        let open = || open(&world, PATH, None);
+        fill(&open(), 3, 1);
+        open().garbage_collector().collect().unwrap();
+        fill(&open(), 30, 2);
+        open().settings().set_retention(Retention::Versions(0)).unwrap();
+        let chances = Chances { last_call: Some((call, Last::OfProcess)), ..Chances::default() };
+        let is_killed = world.run(chances, vec![Box::new(|_| _ = open().garbage_collector().collect())]).killed[0];
+        let store = open();
+        store.rebuilder().rebuild().unwrap_or_else(|error| panic!("call {call}: {error}"));
+        assert_eq!(head(&store), [2; 30]);
+        if !is_killed {
+            break;
+        }
+    }
+}
+
 #[test]
 fn a_transaction_goes_through_the_log_after_a_key_rotation() {
     let world = World::new(1);
