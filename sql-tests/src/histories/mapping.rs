@@ -187,6 +187,14 @@ impl Mapping {
         {
             return None;
         }
+        // A table is held back if it would reveal a replaced column under a new name.
+        let is_renamed = |name: &String, column: &Column| {
+            !known(name) && column.name.trim_end_matches("_was") == name.trim_end_matches("_was")
+        };
+        let is_revealed = |name| columns.iter().any(|column| is_renamed(name, column) && self.chooses(column));
+        if self.computed.iter().any(|(name, _)| is_revealed(name)) {
+            return None;
+        }
         let mut shown: Vec<(String, String, bool)> = Vec::new();
         for column in columns {
             let renamed = self.rename.iter().find(|(from, _)| *from == column.name);
