@@ -86,6 +86,8 @@ REFUSED = {
     "SELECT id FROM t WHERE EXISTS (SELECT 1 FROM u WHERE k = t.k UNION SELECT 2 FROM u WHERE z = t.x)": "outer reference",
     "SELECT s COLLATE NOCASE AS c, count(*) OVER (PARTITION BY k) AS n FROM t": "COLLATE",
     "SELECT id FROM t JOIN (VALUES ('B' COLLATE NOCASE)) v(c) ON s = c": "only with constants",
+    "SELECT k AS a, k AS b, count(*) AS n FROM t GROUP BY ROLLUP (1, 2)": "one key in two ways",
+    "SELECT k, x FROM t GROUP BY GROUPING SETS ((t.k), (k, x))": "one key in two ways",
     "SELECT id FROM t LIMIT 10%": "percentage",
 }
 

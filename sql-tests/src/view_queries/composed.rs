@@ -53,7 +53,10 @@ impl Query<'_> {
             }
             5 => {
                 let sets = self.dice.pick(&["ROLLUP", "CUBE"]);
-                (self.aggregates(), format!("GROUP BY {sets} ({positions})"))
+                // A view refuses grouping sets that name one key in two ways.
+                let is_repeated =
+                    keys.split_once(" AS r0, ").is_some_and(|(first, second)| second == format!("{first} AS r1"));
+                (self.aggregates(), format!("GROUP BY {sets} ({})", if is_repeated { "1" } else { positions }))
             }
             6 => {
                 let hidden = self.column(&|_| true).0;

@@ -176,6 +176,11 @@ impl<'p> Binder<'p> {
                 keys.len() - 1
             }));
         }
+        // DuckDB keeps such keys apart, so that one of them can be NULL while the other is not.
+        if keys.len() < indexes.len() && items(node, "group_sets").len() > 1 {
+            let reason = "grouping sets that name one key in two ways are not incremental: name it in one way";
+            return Err(PlanError::not_incremental(reason, node));
+        }
         let set = |set: &Json| {
             let members = set.as_array().into_iter().flatten().filter_map(Json::as_u64);
             members.filter_map(|member| indexes.get(member as usize).copied()).collect()
