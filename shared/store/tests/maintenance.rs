@@ -4,10 +4,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::common::{at, commit, eventually, open};
+use crate::common::{at, commit, eventually, fills, open};
 use maniac_base::{BranchId, Version};
 use maniac_disk::sim::{Sim, World};
-use maniac_store::{Limits, OpenOptions, Retention, Store, StoreError};
+use maniac_store::{Limits, OpenOptions, Retention, Store, StoreError, VersionRef};
 
 const MAIN: BranchId = BranchId::MAIN;
 
@@ -133,4 +133,22 @@ fn a_reader_switches_to_the_checkpoints_of_another_process() {
         writer.garbage_collector().collect().unwrap();
     }
     assert!(sizes[29] <= sizes[2], "{sizes:?}");
+}
+
+/// Only the newest checkpoint shows which versions the entries after it need from an older one.
+#[test]
+fn a_process_with_an_older_checkpoint_keeps_the_start_of_a_branch() {
+    let world = World::new(1);
+    let options = OpenOptions { create: true, limits: Limits::NEVER, ..OpenOptions::default() };
+    let open = |process| Store::open_on_with(Sim::process(&world, process), Path::new("/s"), options, None).unwrap();
+    let writer = open(0);
+    let fork = commit(&writer, MAIN, &[(1, 1)]).unwrap();
+    writer.garbage_collector().collect().unwrap();
+    commit(&writer, MAIN, &[(1, 2)]).unwrap();
+    let other = open(1);
+    writer.checkpointer().run().unwrap();
+    let branch = writer.refs().create_branch("old", "main", Some(VersionRef::Version(fork))).unwrap();
+    writer.settings().set_retention(Retention::Versions(0)).unwrap();
+    other.checkpointer().compress_history(&|| true).unwrap();
+    assert_eq!(fills(&open(2).newest_snapshot(branch.id).unwrap().1).unwrap(), [1]);
 }

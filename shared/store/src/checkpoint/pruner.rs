@@ -289,6 +289,8 @@ impl<'a> Pruner<'a> {
     /// Returns the oldest version that is referenced after the newest checkpoint, and so may not be
     /// pinned by it. The caller must hold the append lock.
     fn oldest_referenced(&self) -> Result<Option<Version>, StoreError> {
+        // An older epoch would take the versions of its own checkpoint for pinned.
+        self.epochs.switch_if_outdated()?;
         self.epochs.refresh()?;
         let visited = TailReader::new(self.epochs).visit(|referred: &mut Vec<Version>, item| {
             let position = item.entry.position;
