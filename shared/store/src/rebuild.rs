@@ -46,7 +46,7 @@ impl<'a> Rebuilder<'a> {
             let obstacle = if corrupt.is_empty() { None } else { self.check_readable_without(&corrupt).err() };
             if !corrupt.is_empty() && obstacle.is_none() {
                 for version in &corrupt {
-                    catalog::remove_with_copy(&**self.log.disk(), self.store.path(), *version)?;
+                    catalog::remove(&**self.log.disk(), self.store.path(), *version)?;
                 }
                 tracing::warn!(store = %self.log.path().display(), versions = ?corrupt, "removed corrupt checkpoints");
                 files += corrupt.len();

@@ -154,7 +154,7 @@ fn a_kill_or_a_power_loss_at_any_call_leaves_all_or_nothing() {
     }
 }
 
-/// The next checkpoint restores the pruned manifests from their copies.
+/// A repair must not restore a pruned manifest whose log needs a bulk tree that is gone.
 #[test]
 fn an_interrupted_pruning_leaves_no_gap() {
     for call in 1.. {

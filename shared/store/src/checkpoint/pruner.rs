@@ -12,7 +12,7 @@
 //! the base.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use maniac_base::Version;
@@ -122,13 +122,12 @@ impl<'a> Pruner<'a> {
             }
         }
         // Creating a branch or tag checks under the same lock that its version still exists.
-        let kept = self.log.with_appends_blocked(|| {
+        let (copies, kept) = self.log.with_appends_blocked(|| {
             let kept = self.retained_set(&checkpoints, &plan)?;
-            self.remove_checkpoints(&checkpoints, &kept.checkpoints)?;
-            Ok::<_, StoreError>(kept)
+            Ok::<_, StoreError>((self.remove_checkpoints(&checkpoints, &kept.checkpoints)?, kept))
         })?;
         self.record_clock()?;
-        self.remove_obsolete(&kept)
+        Ok([copies, self.remove_obsolete(&kept)?].concat())
     }
 
     /// Makes the checkpoint at `first` the base, regardless of retention. Returns false, and
@@ -141,7 +140,7 @@ impl<'a> Pruner<'a> {
             if kept.is_empty() || self.oldest_referenced()?.is_some_and(|oldest| oldest < first) {
                 return Ok(false);
             }
-            self.remove_checkpoints(&all, &kept).map(|()| true)
+            self.remove_checkpoints(&all, &kept).map(|_| true)
         })?;
         if is_removed {
             self.remove_obsolete(&RetainedSet { segment: kept[0].segment, checkpoints: kept })?;
@@ -304,11 +303,17 @@ impl<'a> Pruner<'a> {
     }
 
     /// Removes manifests without syncing, because writers are blocked. `remove_obsolete` syncs.
-    fn remove_checkpoints(&self, all: &[Manifest], kept: &[&Manifest]) -> Result<(), StoreError> {
-        let disk = self.log.disk();
-        let is_kept = |one: &Manifest| kept.iter().any(|kept| kept.version == one.version);
-        let mut gone = all.iter().filter(|checkpoint| !is_kept(checkpoint));
-        gone.try_for_each(|checkpoint| catalog::remove(&**disk, self.log.path(), checkpoint.version))
+    /// Returns the removed copies.
+    fn remove_checkpoints(&self, all: &[Manifest], kept: &[&Manifest]) -> Result<Vec<ObsoleteFile>, StoreError> {
+        let (disk, store, mut copies) = (self.log.disk(), self.log.path(), Vec::new());
+        for gone in all.iter().filter(|one| kept.iter().all(|kept| kept.version != one.version)) {
+            if let Ok(stat) = disk.stat(&catalog::path_of_copy(store, gone.version)) {
+                let file = catalog::path_of_copy(Path::new(""), gone.version);
+                copies.push(ObsoleteFile { file, bytes: stat.length });
+            }
+            catalog::remove(&**disk, store, gone.version)?;
+        }
+        Ok(copies)
     }
 
     /// Returns the number of checkpoints at or before the start of the retention period.

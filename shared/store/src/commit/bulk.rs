@@ -17,7 +17,6 @@ use crate::checkpoint::checkpointer::{BulkTree, Checkpointer};
 use crate::checkpoint::pack_numbers::Reservation;
 use crate::error::StoreError;
 use crate::lock::{CheckpointLock, reload_keys};
-use crate::manifests::catalog;
 use crate::settings::Settings;
 use crate::store::Store;
 
@@ -90,10 +89,6 @@ impl BulkWrite {
         }
         let made =
             Checkpointer::new(store).run_with(&BulkTree { branch, pages: &self.pages, transaction, buffered })?;
-        let Some(made) = made else { return Ok(None) };
-        // After an interrupted pruning, older checkpoints are restored from their copies. The log
-        // after them needs this checkpoint, so it must have a copy too.
-        catalog::copy(&**log.disk(), log.path(), made.version)?;
-        Ok(Some(BulkCheckpoint { version: made.version, _lock: lock }))
+        Ok(made.map(|made| BulkCheckpoint { version: made.version, _lock: lock }))
     }
 }

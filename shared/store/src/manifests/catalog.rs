@@ -70,14 +70,10 @@ fn list_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<Version>, StoreError> {
     Ok(found)
 }
 
+/// Removes a manifest and its copy, if they exist. The copy goes first, because after a crash the
+/// manifest would be restored from it, possibly without the later checkpoints that its log needs.
 pub fn remove(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), StoreError> {
-    let path = path_in(&directory(store), version);
-    disk.remove(&path).map_err(StoreError::io(&path, "remove"))
-}
-
-/// Removes a manifest and its copy, if they exist.
-pub fn remove_with_copy(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), StoreError> {
-    for path in [directory(store), copies(store)].map(|dir| path_in(&dir, version)) {
+    for path in [copies(store), directory(store)].map(|dir| path_in(&dir, version)) {
         match disk.remove(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(StoreError::io(&path, "remove")(error));

@@ -215,7 +215,7 @@ pub(super) fn finish_install(log: &Arc<Log>) -> Result<(), StoreError> {
     if let Some(version) = catalog::list(disk, &arrived)?.first().copied() {
         // Remove the old manifests first, because the new packs may reuse their pack numbers.
         for older in catalog::list(disk, log.path())?.into_iter().filter(|older| *older != version) {
-            catalog::remove_with_copy(disk, log.path(), older)?;
+            catalog::remove(disk, log.path(), older)?;
         }
         disk.sync_directory(&catalog).map_err(StoreError::io(&catalog, "fsync"))?;
         move_all(disk, &arrived.join("chunks"), &chunks)?;
