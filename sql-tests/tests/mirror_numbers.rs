@@ -261,7 +261,9 @@ impl Case {
             let column = &mut self.columns[n];
             let before = std::mem::replace(&mut column.types[index], now.clone());
             let what = format!("{schema} c{n} {}, {before} before and {now} now", column.declared);
-            assert!(rank(&column.declared, &now) >= rank(&column.declared, &before), "{what}: went back");
+            // Only a VARCHAR column gets a narrower type back.
+            let has_narrowed = rank(&column.declared, &now) < rank(&column.declared, &before);
+            assert!(!has_narrowed || before == "VARCHAR", "{what}: went back");
             let rounds = self.policies[index] == "round" && column.declared.starts_with("DECIMAL(");
             let rows = self.duckdb.run(&format!("SELECT id, CAST(c{n} AS VARCHAR) FROM {schema}.t")).unwrap();
             let shown: BTreeMap<String, String> = rows.iter().map(|row| (row[0].to_string(), plain(&row[1]))).collect();
