@@ -153,7 +153,7 @@ SUITES = {
     "branches_over": sql("branches_over::", LONG, CASES=2),
     "materialized_views": sql("materialized_views::(views|random)_", "MANIAC_STEPS=30", CASES=5),
     "composed_views": with_ignored(sql("materialized_views::composed_", max_scale=4, STEPS=5)),
-    "view_state": sql("materialized_views::state_in_memory", max_scale=16, COMMITS=625),
+    "view_state": sql("materialized_views::state_in_memory", max_scale=1, COMMITS=10_000),
     "dashboard_views": sql("materialized_views::(time_windows|wide_tables)", max_scale=4, STEPS=12),
     "tpc_views": with_ignored(sql("materialized_views::tpc")),
     "tier_times": sql("tier_times::", LONG, CASES=1),
