@@ -3,14 +3,16 @@ view_oracle.py. The test defines TARGET, COMMITS and NAMES."""
 
 VIEWS = {
     "joined": "SELECT e.id, memo, name FROM entry e JOIN account a ON a.id = account",
-    "totals": "SELECT id // 2 AS pair, count(*) AS n, sum(cents) AS total FROM entry GROUP BY 1",
+    "totals": "SELECT id // 3 AS triple, count(*) AS n, sum(cents) AS total FROM entry GROUP BY 1",
     "extremes": "SELECT account, min(memo) AS oldest, max(memo) AS newest FROM entry GROUP BY 1",
     "medians": "SELECT account, median(id) AS middle FROM entry GROUP BY 1",
     "balances": "SELECT *, sum(cents) OVER (PARTITION BY account ORDER BY id) AS balance FROM entry",
     "latest": "SELECT account, memo FROM (SELECT *, row_number() OVER (PARTITION BY account ORDER BY id DESC) AS n FROM entry) WHERE n = 1",
-    "newest": "SELECT id, memo FROM entry ORDER BY id DESC LIMIT 200",
+    "newest": "SELECT id, memo FROM entry ORDER BY id DESC LIMIT 300",
     "ranks": "SELECT account, rank() OVER (ORDER BY sum(id), account) AS place FROM entry GROUP BY 1",
 }
+# After 2,048 rows, a column of DuckDB grows by 256 KiB at once. No view is so close below that size
+# that its tolerated dead rows exceed it.
 ROWS, ACCOUNTS = 3000, 300
 # Even a short run replaces all rows three times.
 ROWS_PER_COMMIT = -(-3 * ROWS // COMMITS)
@@ -22,7 +24,7 @@ def insert(first, count):
 
 
 def measure(name, commits):
-    """Returns the view's bytes in memory, or else its stored rows, of which some may be dead."""
+    """Returns the view's stored rows, of which some may be dead, and its bytes if it is in memory."""
     os.mkdir(directory := f"{name}_{commits}")
     os.chdir(directory)
     tables = f"""CREATE TABLE entry(id INTEGER PRIMARY KEY, account INT, cents INT, memo TEXT); {insert(0, ROWS)}
@@ -41,18 +43,18 @@ def measure(name, commits):
         oracle.run("CALL maniac_maintain('db')")
     # Without the mirror's transactions, DuckDB frees a dropped table at once.
     oracle.run("CALL maniac_detach('db')")
-    size = 0
+    size = collections.Counter()
     for table in own:
+        if TARGET == "lake":
+            files = [file for file, in oracle.run(f"SELECT data_file FROM ducklake_list_files('lake', '{table}', schema := 'db')")]
+            size["rows"] += value(f"SELECT count(*) FROM read_parquet({files})")
+        else:
+            size["rows"] += value(f"SELECT max(rowid) + 1 FROM {table}")
         if TARGET == "memory":
             memory = "SELECT sum(memory_usage_bytes) FROM duckdb_memory() WHERE tag NOT IN ('BASE_TABLE', 'TRANSACTION')"
-            size += value(memory)
+            size["bytes"] += value(memory)
             oracle.run(f"DROP TABLE {table}")
-            size -= value(memory)
-        elif TARGET == "file":
-            size += value(f"SELECT max(rowid) + 1 FROM {table}")
-        else:
-            files = [file for file, in oracle.run(f"SELECT data_file FROM ducklake_list_files('lake', '{table}', schema := 'db')")]
-            size += value(f"SELECT count(*) FROM read_parquet({files})")
+            size["bytes"] -= value(memory)
     oracle.mirror.close()
     os.chdir("..")
     return size
@@ -60,5 +62,6 @@ def measure(name, commits):
 
 for name in NAMES:
     start, end = measure(name, 0), measure(name, COMMITS)
-    assert 0 < end <= 2 * start, f"{name} grew from {start} to {end} in {COMMITS} commits"
+    for unit in start:
+        assert 0 < end[unit] <= 2 * start[unit], f"{name} grew from {start[unit]} to {end[unit]} {unit} in {COMMITS} commits"
 print("compared")
