@@ -124,7 +124,7 @@ SUITES = {
     "lake_takeovers": sql("lake_waits::random_", max_scale=8, CASES=4),
     "tenants": sql("tenants::random_", ROUNDS=8),
     "iceberg": sql("iceberg::random_", max_scale=16, SCALE=2),
-    "catalog_faults": with_ignored(sql("catalog_faults::random_", max_scale=1, ALL=1)),
+    "catalog_faults": with_ignored(sql("catalog_faults::random_", max_scale=16, SCALE=3)),
     "trino": Suite(".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4),
     "trino_rules": Suite(f"{ICEBERG_RULES} trino", ["tools/setup.sh trino"], {}, 1),
     "spark_rules": Suite(f"{ICEBERG_RULES} spark", ["tools/setup.sh spark"], {}, 1),

@@ -1,7 +1,8 @@
 """A mirror repairs itself when connections to its catalog break, or the catalog goes back.
 
 After each fault a reader without the extension must see what SQLite has. MANIAC_SEED chooses the
-rows and the statements, and MANIAC_ALL=1 breaks the connection at every distinct statement.
+rows and the statements. MANIAC_SCALE divides the strides of the sweeps, and from 40 on they break
+the connection at every distinct statement, which can take hours.
 """
 
 import contextlib
@@ -18,7 +19,7 @@ import zlib
 
 from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_store
 
-SEED, ALL = int(os.environ.get("MANIAC_SEED", 1)), "MANIAC_ALL" in os.environ
+SEED, SCALE = (int(os.environ.get(name, 1)) for name in ("MANIAC_SEED", "MANIAC_SCALE"))
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"
 TIERS = ", hot_for := '1 day', age_column := {plain: 'day'}, iceberg := true"
 WAIT, MAINTAIN = "CALL maniac_wait('shop')", "CALL maniac_maintain('shop')"
@@ -105,7 +106,7 @@ class Shop:
 
 def sweep(shop, faults, stride, wanted=b""):
     """Injects each fault at one in `stride` of the distinct statements that match `wanted`."""
-    stride, done, connection = 1 if ALL else stride, set(), threading.local()
+    stride, done, connection = max(1, stride // SCALE), set(), threading.local()
 
     def choose(statement):
         # Statements differ by their words, and a COMMIT by what it commits.
@@ -120,7 +121,7 @@ def sweep(shop, faults, stride, wanted=b""):
                 print(fault, "at", shape.decode(), file=sys.stderr)
                 return fault
 
-    for _ in itertools.count() if ALL else range(4):
+    for _ in itertools.count() if SCALE > 1 else range(4):
         before, limit = len(done), len(done) + shop.random.randint(2, 6)
         shop.proxy.fault = choose
         shop.work()
