@@ -8,6 +8,9 @@ import os
 
 import apsw
 
+# This is shorter than the script's own timeout, so that a stalled mirror reports its state.
+TIMEOUT = "25 minutes" if os.environ.get("NEXTEST_PROFILE") == "torture" else "4 minutes"
+
 
 def canonical(value):
     """Returns a value in which floating-point numbers have ten significant digits."""
@@ -54,7 +57,7 @@ class Oracle:
     def change(self, sql):
         with self.source:
             self.source.execute(sql)
-        self.run("CALL maniac_wait('db', timeout := '4 minutes')")
+        self.run(f"CALL maniac_wait('db', timeout := '{TIMEOUT}')")
 
     def answer(self, query):
         cursor = self.mirror.execute(query)
