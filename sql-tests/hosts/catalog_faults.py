@@ -2,7 +2,7 @@
 
 After each fault a reader without the extension must see what SQLite has. MANIAC_SEED chooses the
 rows and the statements. MANIAC_SCALE divides the strides of the sweeps, and from 40 on they break
-the connection at every distinct statement, which can take hours.
+the connection at every distinct statement, which can take over an hour.
 """
 
 import contextlib

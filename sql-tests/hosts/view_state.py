@@ -24,7 +24,7 @@ def insert(first, count):
 
 
 def measure(name, commits):
-    """Returns the view's stored rows, of which some may be dead, and its bytes if it is in memory."""
+    """Returns the view's stored rows, of which some may be dead, and in memory its bytes, also by tag."""
     os.mkdir(directory := f"{name}_{commits}")
     os.chdir(directory)
     tables = f"""CREATE TABLE entry(id INTEGER PRIMARY KEY, account INT, cents INT, memo TEXT); {insert(0, ROWS)}
@@ -51,10 +51,13 @@ def measure(name, commits):
         else:
             size["rows"] += value(f"SELECT max(rowid) + 1 FROM {table}")
         if TARGET == "memory":
-            memory = "SELECT sum(memory_usage_bytes) FROM duckdb_memory() WHERE tag NOT IN ('BASE_TABLE', 'TRANSACTION')"
-            size["bytes"] += value(memory)
+            memory = "SELECT tag, memory_usage_bytes FROM duckdb_memory() WHERE tag NOT IN ('BASE_TABLE', 'TRANSACTION')"
+            # A commit may free the memory of earlier transactions, which is not the view's.
+            oracle.run("CREATE TABLE cleanup(i INT); DROP TABLE cleanup")
+            before = dict(oracle.run(memory))
             oracle.run(f"DROP TABLE {table}")
-            size["bytes"] -= value(memory)
+            freed = {tag: before[tag] - used for tag, used in oracle.run(memory) if used != before[tag]}
+            size.update(freed, bytes=sum(freed.values()))
     oracle.mirror.close()
     os.chdir("..")
     return size
@@ -62,6 +65,6 @@ def measure(name, commits):
 
 for name in NAMES:
     start, end = measure(name, 0), measure(name, COMMITS)
-    for unit in start:
-        assert 0 < end[unit] <= 2 * start[unit], f"{name} grew from {start[unit]} to {end[unit]} {unit} in {COMMITS} commits"
+    for unit in ["rows", "bytes"] if TARGET == "memory" else ["rows"]:
+        assert 0 < end[unit] <= 2 * start[unit], f"the {unit} of {name} grew in {COMMITS} commits: {start} to {end}"
 print("compared")
