@@ -271,6 +271,10 @@ class Archives(Environment):
     def test_the_binaries_need_glibc_2_28_at_most(self):
         self.assertLessEqual(int(re.search(r"manylinux_2_(\d+)_", next(PACKAGES.glob("*.whl")).name)[1]), 28)
 
+    def test_only_a_development_build_has_the_test_switch(self):
+        extension = self.unpack("maniac-*-linux-*.tar.gz") / "lib/maniac.duckdb_extension"
+        self.assertEqual(b"MANIAC_RECOMPUTE_EVERY" in extension.read_bytes(), not IS_RELEASE)
+
     @release_only
     def test_the_crate(self):
         crate, libraries = self.unpack("*.crate"), self.unpack("maniac-*-linux-*.tar.gz") / "lib"

@@ -2,7 +2,6 @@
 //! alone, so the same batches always take the same path.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 use super::table::{MIN_ROWS, count};
 use crate::plan::delta::{TableDelta, WEIGHT};
@@ -14,14 +13,11 @@ use maniac_sink::Connection;
 /// A relation is counted again after this many estimates.
 const USES_PER_COUNT: u64 = 100;
 
-/// For tests: every n-th decision is to recompute, whatever that costs.
-static FORCED_INTERVAL: LazyLock<Option<u64>> =
-    LazyLock::new(|| std::env::var("MANIAC_RECOMPUTE_EVERY").ok()?.parse().ok());
-
 #[derive(Clone, Debug, Default)]
 pub struct CostModel {
     /// The rows of each relation at its last count, and the number of estimates since then.
     sizes: BTreeMap<String, (u64, u64)>,
+    #[cfg(debug_assertions)]
     decisions: u64,
     is_in_memory: Option<bool>,
 }
@@ -36,8 +32,8 @@ impl CostModel {
         TableDelta { table, delta, .. }: &TableDelta<'_>,
         max_removed: u64,
     ) -> Result<bool> {
-        self.decisions += 1;
-        if FORCED_INTERVAL.is_some_and(|interval| self.decisions.is_multiple_of(interval)) {
+        #[cfg(debug_assertions)]
+        if self.is_forced() {
             return Ok(true);
         }
         // Only then does a share of the table stand for the same share of the joined rows.
@@ -81,6 +77,14 @@ impl CostModel {
     /// Discards the counts, after tables or views were rebuilt.
     pub fn forget(&mut self) {
         self.sizes.clear();
+    }
+
+    /// Returns true for every n-th decision if a test has set `MANIAC_RECOMPUTE_EVERY=n`.
+    #[cfg(debug_assertions)]
+    fn is_forced(&mut self) -> bool {
+        self.decisions += 1;
+        let interval = std::env::var("MANIAC_RECOMPUTE_EVERY").ok().and_then(|text| text.parse().ok());
+        interval.is_some_and(|interval| self.decisions.is_multiple_of(interval))
     }
 
     fn rows(&mut self, Connection { session, target, .. }: &Connection, name: &str) -> Result<u64> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::duration;
@@ -11,7 +11,6 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
-use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreScheme, RetryConfig};
 use parking_lot::Mutex;
@@ -83,8 +82,10 @@ impl RemoteLocation {
     }
 }
 
-/// The buckets of `memory:` URLs, for tests.
-static MEMORY: LazyLock<Mutex<BTreeMap<String, Arc<InMemory>>>> = LazyLock::new(Mutex::default);
+/// The buckets of `memory:` URLs. Only unit tests have them, because such a backup would be lost
+/// with its process.
+#[cfg(test)]
+static MEMORY: Mutex<BTreeMap<String, Arc<object_store::memory::InMemory>>> = Mutex::new(BTreeMap::new());
 
 /// Parses a URL and its options, which are a JSON object or empty.
 pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
@@ -120,8 +121,8 @@ fn parse_with(text: &str, json: &str, activity: Arc<Activity>) -> Result<RemoteL
              environment variables, or in the JSON options argument of maniac_remote or maniac_restore",
         ));
     }
-    let (scheme, prefix) =
-        ObjectStoreScheme::parse(&url).map_err(|_| bad("its scheme is not known: use s3, gs, az or file"))?;
+    let unknown_scheme = || bad("its scheme is not known: use s3, gs, az or file");
+    let (scheme, prefix) = ObjectStoreScheme::parse(&url).map_err(|_| unknown_scheme())?;
     install_tls_provider();
     let (mut folder, mut server) = (None, String::new());
     let retry = RetryConfig { retry_timeout: TIMEOUT, ..RetryConfig::default() };
@@ -166,11 +167,12 @@ fn parse_with(text: &str, json: &str, activity: Arc<Activity>) -> Result<RemoteL
             );
             Ok(Arc::new(LocalFileSystem::new().with_fsync(true)))
         }
-        ObjectStoreScheme::Memory => {
-            reject_options(&options).map_err(bad_options)?;
-            Ok(MEMORY.lock().entry(text.to_owned()).or_default().clone())
+        #[cfg(test)]
+        ObjectStoreScheme::Memory => Ok(MEMORY.lock().entry(text.to_owned()).or_default().clone()),
+        ObjectStoreScheme::Http => {
+            return Err(bad("a web server doesn't support conditional writes: use object storage"));
         }
-        _ => return Err(bad("a web server doesn't support conditional writes: use object storage")),
+        _ => return Err(unknown_scheme()),
     };
     let storage = Mutex::new(built.map_err(|error| bad(&reason(&error)))?);
     let client = Arc::new(Client { storage, url: text.to_owned(), options: json.to_owned() });

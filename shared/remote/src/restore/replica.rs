@@ -41,7 +41,7 @@ const CHECKPOINTS: usize = 2;
 
 /// Returns true if `name` is a bucket URL rather than a path.
 pub fn is_url(name: &str) -> bool {
-    ["s3://", "gs://", "az://", "file://", "memory://"].iter().any(|scheme| name.starts_with(scheme))
+    ["s3://", "gs://", "az://", "file://"].iter().any(|scheme| name.starts_with(scheme))
 }
 
 /// The buckets that this process follows, by their URLs.
