@@ -127,8 +127,11 @@ def sweep(shop, faults, stride, wanted=b""):
         shop.work()
         shop.proxy.fault = lambda statement: None
         shop.check()
-        if len(done) == before:
+        if not done and stride > 1:
+            stride = 1  # This seed selects none of the statements.
+        elif len(done) == before:
             break
+    assert done, "the sweep injected no fault"
     print(len(done), "faults")
 
 

@@ -452,11 +452,11 @@ def random_kills(sink, steps=STEPS):
             # The mock would deliver an aborted snapshot, and its newer replacement too.
             maniac(*PUBLISH, SHOP, sink.url, "--name", name, "--once")
         try:
-            for _ in range(steps):
+            for step in range(steps):
                 if publisher is None:
                     publisher = Service(*PUBLISH, SHOP, sink.url, "--name", name)
                 history.step()
-                if history.random.random() < 0.1:
+                if history.random.random() < 0.1 or step == steps // 2:
                     history.db.execute("UPDATE large_table SET v = random()")
                     time.sleep(history.random.random() * 0.03)
                     assert publisher.process.poll() is None, publisher.process.stderr.read()

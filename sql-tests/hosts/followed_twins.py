@@ -135,6 +135,7 @@ def check(modes, prefix=(), follower_type=DisturbedFollower):
             done.set()
             pool.shutdown()
             follower.stop()
+    assert os.path.exists("../stalled"), "no follower was stalled"
 
     log, position = store().execute("SELECT version, kind FROM maniac_log").fetchall(), 0
     for version, kind in log:

@@ -73,7 +73,7 @@ def check(journal_mode, kills_follower):
             version = value(reader, "SELECT maniac_head()")
             eventually(lambda: value(reader, "SELECT maniac_head()") > version + (150 if journal_mode == "wal" else 10))
             assert all(writer.poll() is None for writer in writers), "a writer has failed"
-            if kills_follower and dice.random() < 0.5:
+            if kills_follower and (dice.random() < 0.5 or not restarts):
                 follower.kill()
                 time.sleep(dice.random() / 10)
                 follower, restarts = Service(), restarts + 1

@@ -57,6 +57,8 @@ struct Trap {
     /// Requests that have this in their first line, in lower case, are refused.
     forbidden: Mutex<Option<&'static str>>,
     is_closed: AtomicBool,
+    /// True once [`Proxy::fail`] has affected a connection.
+    has_failed: AtomicBool,
     /// The server does not see this header of requests.
     hidden_header: Mutex<Option<&'static str>>,
     /// The bytes per second of each connection; 0 for no limit.
@@ -113,9 +115,14 @@ impl Proxy {
                 if over.load(Ordering::Acquire) {
                     break;
                 }
-                let fault = match dice.chance(failing.load(Ordering::Acquire)) {
+                let percent = failing.load(Ordering::Acquire);
+                let is_first_fault = percent > 0 && !set.has_failed.load(Ordering::Acquire);
+                let fault = match dice.chance(percent) || is_first_fault {
                     _ if set.is_closed.load(Ordering::Acquire) => Fault::Closed,
-                    true => *dice.pick(&FAULTS),
+                    true => {
+                        set.has_failed.store(true, Ordering::Release);
+                        *dice.pick(&FAULTS)
+                    }
                     false => Fault::None,
                 };
                 // Among the headers, or far into an object.
@@ -127,8 +134,16 @@ impl Proxy {
         Ok(Proxy { address, percent, ended, trap })
     }
 
+    /// Injects faults into a share of the new connections. The first one always gets a fault.
     pub fn fail(&self, percent: u64) {
         self.percent.store(percent, Ordering::Release);
+    }
+
+    /// Stops injecting faults. Panics if none was injected.
+    #[track_caller]
+    pub fn end_faults(&self) {
+        self.fail(0);
+        assert!(self.trap.has_failed.load(Ordering::Acquire), "the proxy injected no fault");
     }
 
     /// Starts or ends an outage, which also closes kept-alive connections when they are next used.

@@ -126,6 +126,7 @@ fn uploads_continue_after_a_kill() {
         drop(writer);
         fixture.remove("shop.maniac");
         if spared {
+            assert_ne!(Some(piece), strided(41, 0).next(), "no upload was killed");
             println!("bucket_kills: an upload has {piece} pieces at most");
             return;
         }
@@ -140,5 +141,6 @@ fn restores_continue_after_a_kill() {
     writer.run(&format!("SELECT maniac_remote('{url}', '{}'); SELECT maniac_wait_remote()", fixture.options)).unwrap();
     let shown = number(&mut writer, SHOWN).unwrap();
     let last = strided(41, 0).find(|piece| !fixture.restore(&url, "restored.maniac", Some(*piece), shown));
+    assert_ne!(last, strided(41, 0).next(), "no restore was killed");
     println!("bucket_kills: a restore has {} pieces at most", last.unwrap());
 }

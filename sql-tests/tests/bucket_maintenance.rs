@@ -182,6 +182,7 @@ fn removing_continues_after_a_kill() {
         assert!(!has_first_log(&mut writer), "piece {piece}");
         assert_eq!(bucket.restore("again.maniac", "").text(ROWS), writer.text(ROWS), "piece {piece}");
         if !was_killed {
+            assert!(piece > 1, "no removal was killed");
             break;
         }
     }

@@ -90,7 +90,7 @@ fn replicas_follow_the_writer() {
                 *last = head;
             }
         }
-        proxy.fail(0);
+        proxy.end_faults();
         writer.text("SELECT maniac_wait_remote()");
         let shown = writer.text(SHOWN);
         readers.iter_mut().for_each(|reader| becomes(reader, SHOWN, &shown));

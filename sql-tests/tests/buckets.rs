@@ -125,7 +125,7 @@ impl Case<'_> {
                 }
             }
         }
-        proxy.fail(0);
+        proxy.end_faults();
         let head = one(&mut writer, "SELECT maniac_wait_remote()").unwrap();
         assert_eq!(self.restore(&mut writer, None, "last.maniac"), head);
     }

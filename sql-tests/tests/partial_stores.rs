@@ -92,9 +92,9 @@ fn partial_stores_match_complete_ones() {
         rows(&mut part, &format!("SELECT maniac_restore('{url}', 'part.maniac', NULL, '{{\"fetch\": \"{fetch}\"}}')"));
         let chunks = directory.join("part.maniac/chunks");
         assert!(files(&chunks, ".pack").is_empty() && !files(&chunks, ".part").is_empty(), "{fetch}");
+        proxy.fail(15);
         part.open(STORE).unwrap();
 
-        proxy.fail(15);
         for _ in 0..steps {
             let (n, y) = (dice.below(20_000), dice.below(20_011));
             let sql = match dice.below(12) {
@@ -121,6 +121,7 @@ fn partial_stores_match_complete_ones() {
         }
         rows(&mut part, "SELECT maniac_fetch()");
         assert!(files(&chunks, ".part").is_empty() && !directory.join("part.maniac/ORIGIN").exists());
+        proxy.end_faults();
         // From here on, it needs no bucket.
         drop(proxy);
         part.exit().unwrap();

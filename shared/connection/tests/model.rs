@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use crate::common::{Tables, changes_of, counter, difference, first_page, read_table, tables_of, write_table};
 use maniac_base::{BranchId, Version};
 use maniac_connection::{ConnectionError, ConnectionId, Database, Level, Process, StoreCommitter, Target};
-use maniac_disk::sim::{Chances, Sim, World, each_seed};
+use maniac_disk::sim::{Chances, Sim, World, each_seed_with_faults};
 use maniac_store::{Durability, EntryKind, LogError, OpenOptions, Store, StoreError};
 
 /// The connections: in which process, and with which branches open.
@@ -333,7 +333,7 @@ fn case(seed: u64) -> u64 {
 
 #[test]
 fn connections_do_what_the_model_says() {
-    let made = each_seed("model", 300, case);
+    let made = each_seed_with_faults("model", 300, case);
     let commits: u64 = made.iter().sum();
     println!("model: {commits} commits");
     assert!(commits > made.len() as u64, "connections that commit");

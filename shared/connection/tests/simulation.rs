@@ -17,7 +17,7 @@ use crate::common::{
 };
 use maniac_base::{BranchId, Version};
 use maniac_connection::{ConnectionError, ConnectionId, Database, Level, Process, StoreCommitter, Target};
-use maniac_disk::sim::{Chances, Sim, World, each_seed};
+use maniac_disk::sim::{Chances, Sim, World, each_seed_with_faults};
 use maniac_store::{Durability, EntryKind, LogError, OpenOptions, Store, StoreError};
 
 const SLOTS: u64 = 10;
@@ -311,7 +311,7 @@ fn case(seed: u64) -> u64 {
 
 #[test]
 fn acknowledged_commits_survive_and_none_is_partial() {
-    let made = each_seed("simulation", 60, case);
+    let made = each_seed_with_faults("simulation", 60, case);
     let commits: u64 = made.iter().sum();
     println!("simulation: {commits} commits");
     assert!(commits > made.len() as u64, "writers that write");

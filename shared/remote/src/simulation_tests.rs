@@ -81,8 +81,9 @@ impl Machine {
 
     /// Runs `work` without a fault, and returns the number of its disk calls.
     fn count_calls(&self, work: impl FnOnce(&Machine) + Send) -> u64 {
+        let before = self.world.calls();
         self.world.run(Chances::default(), vec![Box::new(|_| work(self))]);
-        self.world.calls()
+        self.world.calls() - before
     }
 
     /// Runs `work` and crashes at one of its first `calls` disk calls, or right after it.
@@ -223,16 +224,18 @@ fn a_crashed_compaction_keeps_every_version() {
     let (first, mut segments) = (filled(0, "memory:///compaction"), 0);
     let calls = first.count_calls(|machine| segments = compact(machine));
     assert!(segments > 1, "the workload must close several segments");
-    each_seed("compaction", 20, |seed| {
+    let outcomes = each_seed("compaction", 20, |seed| {
         let machine = filled(seed, &format!("memory:///compaction-{seed}"));
-        machine.crash(calls, || _ = compact(&machine));
+        let mut compacted = None;
+        machine.crash(calls, || compacted = Some(compact(&machine)));
         assert_eq!(restorable_version(&machine.url), LAST);
         machine.count_calls(|machine| assert_eq!(compact(machine), segments));
         let (other, version) = (Machine::new(seed, &machine.url), Version(1 + seed % LAST.0));
         assert_eq!(other.restore(Some(version), FetchMode::Now).unwrap(), version);
         assert_restored(other.disk, version);
-        0
+        compacted.is_some().into()
     });
+    assert!(outcomes.len() < 20 || outcomes.contains(&0), "no compaction was interrupted");
 }
 
 #[test]

@@ -170,6 +170,7 @@ fn an_interrupted_pruning_leaves_no_gap() {
         store.rebuilder().rebuild().unwrap_or_else(|error| panic!("call {call}: {error}"));
         assert_eq!(head(&store), [2; 30]);
         if !is_killed {
+            assert!(call > 1, "no pruning was interrupted");
             break;
         }
     }

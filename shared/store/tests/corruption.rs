@@ -77,6 +77,7 @@ fn each_changed_byte_is_found_where_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let path = store(&dir, Retention::Versions(2));
     for folder in ["log", "catalog", "chunks"] {
+        assert!(!files(&path, folder).is_empty(), "{folder} has no file to corrupt");
         for file in files(&path, folder) {
             let sound = std::fs::read(&file).unwrap();
             let step = (sound.len() / 40).max(1) | 1;
@@ -133,16 +134,17 @@ fn a_lost_catalog_comes_back() {
 fn a_corrupt_manifest_is_replaced_by_its_copy() {
     let dir = tempfile::tempdir().unwrap();
     let path = store(&dir, Retention::Versions(2));
-    for file in files(&path, "catalog").into_iter().chain(files(&path, "chunks")) {
-        if file.extension().is_some_and(|extension| extension == "manifest") {
-            flip(&file, 30);
-            let found = look(&path);
-            assert!(found.len() == 1 && found[0].reason.contains("maniac_rebuild()"), "{found:?}");
-            let store = small(&path);
-            assert_eq!(fills(&store.snapshot(BranchId::MAIN, store.head()).unwrap()).unwrap(), LAST);
-            assert_eq!(store.rebuilder().rebuild().unwrap(), 1);
-            assert_eq!(look(&path), []);
-        }
+    let mut manifests = [files(&path, "catalog"), files(&path, "chunks")].concat();
+    manifests.retain(|file| file.extension().is_some_and(|extension| extension == "manifest"));
+    assert!(!manifests.is_empty(), "the store has no manifest to corrupt");
+    for file in manifests {
+        flip(&file, 30);
+        let found = look(&path);
+        assert!(found.len() == 1 && found[0].reason.contains("maniac_rebuild()"), "{found:?}");
+        let store = small(&path);
+        assert_eq!(fills(&store.snapshot(BranchId::MAIN, store.head()).unwrap()).unwrap(), LAST);
+        assert_eq!(store.rebuilder().rebuild().unwrap(), 1);
+        assert_eq!(look(&path), []);
     }
 }
 

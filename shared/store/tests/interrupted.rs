@@ -118,7 +118,7 @@ fn interrupt(
                 "{last:?}, call {call}"
             );
             if !ended.killed[0] {
-                assert!(call > 20, "{call} calls");
+                assert!(call > 20 && Some(call) != calls().next(), "{call} calls");
                 break;
             }
         }
@@ -137,7 +137,7 @@ fn a_commit_and_the_recovery_after_it() {
         assert_eq!(store.fsck().check().unwrap(), []);
         visible(&store).into_iter().find(|(name, _)| name == "main").unwrap().1
     };
-    let mut outcomes = BTreeSet::new();
+    let (mut outcomes, mut interrupted_recoveries) = (BTreeSet::new(), 0);
     for last in [Last::OfProcess, Last::OfMachine] {
         'commits: for call in 1.. {
             for next_call in calls() {
@@ -155,12 +155,13 @@ fn a_commit_and_the_recovery_after_it() {
                 match (has_recovered, is_acknowledged) {
                     (true, true) => break 'commits,
                     (true, false) => break,
-                    (false, _) => (),
+                    (false, _) => interrupted_recoveries += 1,
                 }
             }
         }
     }
     assert_eq!(outcomes.len(), 3, "{outcomes:?}");
+    assert!(interrupted_recoveries > 0, "no recovery was interrupted");
 }
 
 #[test]
@@ -353,7 +354,7 @@ fn a_key_rotation_during_writes() {
             let segment = log.list().unwrap().into_iter().rfind(|first| *first <= version).unwrap();
             assert!(!log.rekeying().with_older_keys().unwrap().contains(&segment), "{ends_segment}, call {call}");
             if !is_killed {
-                assert!(call > 20, "{call} calls");
+                assert!(call > 20 && Some(call) != calls().next(), "{call} calls");
                 break;
             }
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_crypto::{GivenKey, KeyChoice, MasterKey};
-use maniac_disk::sim::{Chances, Sim, World, each_seed};
+use maniac_disk::sim::{Chances, Sim, World, each_seed, each_seed_with_faults};
 use maniac_store::{
     Commit, Durability, EntryKind, Limits, LogError, OpenOptions, Payload, Retention, Store, StoreError, Transaction,
 };
@@ -311,7 +311,7 @@ fn case(seed: u64) -> u64 {
 
 #[test]
 fn acknowledged_commits_survive() {
-    let calls: u64 = each_seed("simulation", 100, case).iter().sum();
+    let calls: u64 = each_seed_with_faults("simulation", 100, case).iter().sum();
     println!("simulation: {calls} calls of the machine");
 }
 

@@ -78,7 +78,7 @@ fn the_sum_is_constant_and_no_writer_starves() {
         let level = ["FULL", "FULL", "NORMAL"][dice.below(3) as usize];
         let hosts: Vec<_> = (0..WRITERS).map(|_| Mutex::new(connect(directory.path(), 60_000))).collect();
         let ids: Vec<u32> = hosts.iter().map(|host| host.lock().unwrap().process_id()).collect();
-        let (kills, over) = (dice.below(4), AtomicBool::new(false));
+        let (kills, over) = (dice.below(4).max((round == 0).into()), AtomicBool::new(false));
         let acknowledged: Vec<u64> = std::thread::scope(|scope| {
             let writers: Vec<_> = hosts
                 .iter()
@@ -102,11 +102,11 @@ fn the_sum_is_constant_and_no_writer_starves() {
                     }
                 }
             });
-            for _ in 0..kills {
+            for kill in 0..kills {
                 std::thread::sleep(Duration::from_millis(dice.below(80)));
                 let victim = ids[dice.below(WRITERS as u64) as usize];
-                // It may be dead already.
-                maniac_sql_tests::process::signal("KILL", victim);
+                // A later victim may be dead already.
+                assert!(maniac_sql_tests::process::signal("KILL", victim) || kill > 0, "no writer was killed");
             }
             // The reader has to end before a writer's failure can be told.
             let ended: Vec<_> = writers.into_iter().map(|writer| writer.join()).collect();

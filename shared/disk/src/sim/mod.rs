@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use crate::{Access, Disk, File, HeadWords, Locks, Map, Open, Stat, Words};
 
-pub use seeds::each_seed;
+pub use seeds::{each_seed, each_seed_with_faults};
 pub use world::{Chances, Ended, Last, World};
 
 use files::Inode;

@@ -1,6 +1,10 @@
 //! Seeded test cases and random numbers.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// The number of random kills, power failures and failed fsyncs in this process.
+static FAULTS: AtomicU64 = AtomicU64::new(0);
 
 /// Runs `case` for each seed, and returns the results. `MANIAC_SEED` sets the first seed, and
 /// `MANIAC_CASES` their number. A failure prints its seed.
@@ -14,6 +18,15 @@ pub fn each_seed(name: &str, cases: u64, case: impl Fn(u64) -> u64) -> Vec<u64> 
         })
     };
     (first..first + cases).map(run).collect()
+}
+
+/// Like [`each_seed`], but panics if no case had a random kill, power failure or failed fsync.
+/// A replay of fewer than `cases` seeds may have none.
+pub fn each_seed_with_faults(name: &str, cases: u64, case: impl Fn(u64) -> u64) -> Vec<u64> {
+    let before = FAULTS.load(Relaxed);
+    let results = each_seed(name, cases, case);
+    assert!((results.len() as u64) < cases || FAULTS.load(Relaxed) > before, "{name}: no fault was injected");
+    results
 }
 
 fn number(variable: &str, default: u64) -> u64 {
@@ -38,5 +51,12 @@ impl Random {
 
     pub fn happens(&mut self, in_a_million: u64) -> bool {
         self.below(1_000_000) < in_a_million
+    }
+
+    /// Like [`Random::happens`], and counts the fault for [`each_seed_with_faults`].
+    pub fn injects_fault(&mut self, in_a_million: u64) -> bool {
+        let happens = self.happens(in_a_million);
+        FAULTS.fetch_add(happens.into(), Relaxed);
+        happens
     }
 }

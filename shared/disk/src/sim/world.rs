@@ -128,7 +128,7 @@ impl State {
 
     pub fn fails_to_sync(&mut self) -> bool {
         let chance = self.chances.sync_fails;
-        self.random.happens(chance)
+        self.random.injects_fault(chance)
     }
 
     /// Ends a run. After a power failure, also discards unsynced data at random.
@@ -323,10 +323,10 @@ impl World {
             let State { files, random, .. } = &mut *state;
             files.write_back(random);
         }
-        if !state.killed[process] && (state.random.happens(kill) || last == Some(Last::OfProcess)) {
+        if !state.killed[process] && (state.random.injects_fault(kill) || last == Some(Last::OfProcess)) {
             state.killed[process] = true;
         }
-        if state.random.happens(stop) || last == Some(Last::OfMachine) {
+        if state.random.injects_fault(stop) || last == Some(Last::OfMachine) {
             state.killed.fill(true);
             state.stopped = true;
             // Wake all processes, so that they unwind.

@@ -13,7 +13,7 @@ mod runtime;
 use std::time::Duration;
 
 use cluster::Cluster;
-use maniac_disk::sim::each_seed;
+use maniac_disk::sim::each_seed_with_faults;
 use runtime::below;
 
 /// Injects random events for some seconds, then checks that the cluster converges.
@@ -34,7 +34,7 @@ fn case(seed: u64) -> u64 {
 
 #[test]
 fn nothing_that_was_acknowledged_is_lost() {
-    let calls: u64 = each_seed("raft", 10, case).iter().sum();
+    let calls: u64 = each_seed_with_faults("raft", 10, case).iter().sum();
     println!("raft: {calls} calls of the machines");
 }
 
