@@ -27,12 +27,12 @@ unexport PYTHONDONTWRITEBYTECODE
 # Property tests have the same cases in every run. `make torture` draws new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help setup build release dist manual demo demo-trino slt test-fast test test-hosts test-dist test-arm test-musl test-macos soak verify check fix proto proto-check proto-generate bench bench-full torture clean deny-tool
+.PHONY: help setup build release optimized-sqlite optimized-duckdb dist manual demo demo-trino slt test-fast test test-hosts test-dist test-arm test-musl test-macos soak verify check fix header header-check proto proto-check proto-generate bench bench-full torture clean deny-tool
 # Cargo and nextest run their own jobs in parallel.
 .NOTPARALLEL:
 
 help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1|/p' Makefile | awk -F'|' '{ printf "  make %-11s %s\n", $$1, $$2 }'
+	@sed -n 's/^\([a-z-]*\):.*## /\1|/p' Makefile | awk -F'|' '{ printf "  make %-16s %s\n", $$1, $$2 }'
 
 setup: setup-test-hosts ## install what all tiers of tests need; DRY_RUN=1 only lists it
 
@@ -46,20 +46,22 @@ build: setup-build ## build both extensions, the command and the C library into 
 	cargo build --locked --manifest-path clients/Cargo.toml --workspace --bin maniac
 	@tools/dist.sh $(BUILD)/debug dist
 	@ln -sfn ../.venv/tools dist/duckdb
-	@$(BUILD)/debug/examples/header dist/maniac.h
 
 release: setup-build ## build the same files with full optimisation, for production and benchmarks
-	cargo build --locked --release -p maniac-sqlite -p maniac-duckdb -p maniac-client --lib --example header
+	cargo build --locked --release -p maniac-sqlite -p maniac-duckdb -p maniac-client --lib
 	cargo build --locked --release --manifest-path clients/Cargo.toml
 	@tools/dist.sh $(BUILD)/release dist
 	@ln -sfn ../.venv/tools dist/duckdb
-	@$(BUILD)/release/examples/header dist/maniac.h
 
-# The C header depends on neither the profile nor the platform, so the ordinary build supplies it.
-dist: build ## build the packages into dist/packages/TARGET/; TARGET=aarch64-unknown-linux-gnu names another platform
+optimized-sqlite: ## replace only the SQLite extension in dist/ with an optimised one, without LTO, to measure a change
+optimized-duckdb: ## do the same for the DuckDB extension
+optimized-sqlite optimized-duckdb: optimized-%: setup-build
+	cargo build --locked --profile optimized -p maniac-$* --lib
+	@MANIAC_EXTENSION=$* tools/dist.sh $(BUILD)/optimized dist
+
+dist: ## build the packages into dist/packages/TARGET/; TARGET=aarch64-unknown-linux-gnu names another platform
 	@tools/setup.sh dist $(TARGET)
 	tools/build_target.sh $(TARGET) $(BUILD)/$(TARGET)/dist
-	@case $(TARGET) in *-musl) ;; *) cp dist/maniac.h $(BUILD)/$(TARGET)/dist/ ;; esac
 	$(PYTHON) tools/packages.py $(TARGET) $(BUILD)/$(TARGET)/dist dist/packages/$(TARGET)
 
 manual: setup-manual ## build the manual as a website, into dist/manual/
@@ -86,11 +88,11 @@ test-hosts: setup build ## test with other languages, DuckDB versions, servers a
 test-dist: setup-test-dist dist manual ## install each package in an empty environment, and run the manual's examples
 	MANIAC_PACKAGES=dist/packages/$(TARGET) $(PYTHON) -m unittest discover -v -s tools -p test_packages.py
 
-test-arm: setup-test-arm ## build the packages for Arm Linux, and test them under QEMU
+test-arm: setup-test-arm build ## build the packages for Arm Linux, and test them under QEMU
 	$(MAKE) dist TARGET=$(ARM)
 	$(PYTHON) tools/platforms.py -v Arm
 
-test-musl: setup-test-musl ## build the packages and the image for musl, and test them in empty roots
+test-musl: setup-test-musl build ## build the packages and the image for musl, and test them in empty roots
 	$(MAKE) dist TARGET=$(MUSL)
 	$(PYTHON) tools/platforms.py -v Musl
 
@@ -99,7 +101,7 @@ test-macos: setup-test-macos ## on Linux: compile for macOS, and test its portab
 
 verify: check test-hosts test ## run the checks and both tiers of tests
 
-check: setup-check deny-tool proto-check ## check the format, lints, licences and advisories
+check: setup-check deny-tool header-check proto-check ## check the format, lints, licences and advisories
 	.venv/bin/ruff check
 	@for w in $(WORKSPACES); do echo "fmt $$w"; cargo fmt --manifest-path $$w --all -- --check || exit 1; done
 	@for w in $(WORKSPACES); do echo "clippy $$w"; (cd $$(dirname $$w) && cargo clippy --workspace --all-targets --locked -- -D warnings) || exit 1; done
@@ -114,6 +116,14 @@ fix: setup-check ## format, and apply the fixes of clippy and ruff
 	.venv/bin/ruff check --fix-only
 	@for w in $(WORKSPACES); do cargo fmt --manifest-path $$w --all && \
 	    (cd $$(dirname $$w) && cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged) || exit 1; done
+
+# The C header is checked in, so that a release build need not link cbindgen.
+header: ## regenerate clients/c/maniac.h
+	cargo run --locked --example header clients/c/maniac.h
+
+header-check:
+	cargo run --locked --example header $(BUILD)/maniac.h
+	@diff -u clients/c/maniac.h $(BUILD)/maniac.h || { echo "maniac.h is out of date: run make header"; exit 1; }
 
 # The generated gRPC code is checked in, so that a build needs no protobuf compiler.
 proto: proto-generate ## regenerate the Rust code for raft.proto

@@ -2,12 +2,15 @@
 # Measures, and keeps the figures with what they were measured on: bench/results/<what>.md, and on the terminal.
 # Arguments: what to measure (default: all); `hattrick=3000000` for other rows than the default.
 # With MANIAC_BENCH_SCALE=10 it does a tenth of the work, and everything goes to target/bench/quick instead.
+# With --no-build as the first argument, it measures what dist/ holds, for example after
+# `make optimized-duckdb`. Those results go to target/bench/quick too.
 set -eu
 cd "$(dirname "$0")/.."
-out=bench
+out=bench build=release
+[ "${1:-}" != --no-build ] || { out=target/bench/quick build= && shift; }
 [ "${MANIAC_BENCH_SCALE:-1}" = 1 ] || out=target/bench/quick
 mkdir -p $out/results target/bench
-make --no-print-directory setup-bench release
+make --no-print-directory setup-bench $build
 cargo build --release --locked --quiet --manifest-path bench/Cargo.toml
 bin=${CARGO_TARGET_DIR:-target}/release/maniac-bench
 # The yardstick of a cluster, which nothing else needs.

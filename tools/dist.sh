@@ -3,6 +3,7 @@
 #
 # Copies the libraries and the command. TARGET is Rust's name of their platform; the default is this
 # machine's. A build for musl has the static command instead of the DuckDB extension.
+# If MANIAC_EXTENSION is sqlite or duckdb, only that extension is copied.
 #
 # On Linux, the symbols move to DIST_DIRECTORY/.debug/, where gdb, perf and Rust's backtraces find
 # them through the .gnu_debuglink section.
@@ -27,6 +28,11 @@ copy() {
     mv "$new" "$dist/$2"
 }
 
+case ${MANIAC_EXTENSION:-} in
+sqlite) copy libmaniac.$suffix maniac.$suffix; exit ;;
+duckdb) copy libmaniac_duckdb.$suffix maniac.duckdb_extension; exit ;;
+esac
+
 copy libmaniac.$suffix maniac.$suffix
 copy maniac bin/maniac
 if [ -n "${3:-}" ] && [ "${target##*-}" = musl ]; then
@@ -34,4 +40,5 @@ if [ -n "${3:-}" ] && [ "${target##*-}" = musl ]; then
 else
     copy libmaniac_duckdb.$suffix maniac.duckdb_extension
     copy libmaniac_client.$suffix libmaniac_client.$suffix
+    cp "$root/clients/c/maniac.h" "$dist/"
 fi
