@@ -27,7 +27,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Property tests have the same cases in every run. `make torture` draws new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help setup build release optimized-sqlite optimized-duckdb dist manual demo demo-trino slt test-fast test test-hosts test-dist test-arm test-musl test-macos soak verify check fix header header-check proto proto-check proto-generate bench bench-full torture clean deny-tool
+.PHONY: help setup build release optimized-sqlite optimized-duckdb dist manual demo demo-trino slt test test-hosts test-dist test-arm test-musl test-macos soak verify lint check fix header header-check proto proto-check proto-generate bench bench-full torture clean deny-tool
 # Cargo and nextest run their own jobs in parallel.
 .NOTPARALLEL:
 
@@ -73,17 +73,14 @@ demo: setup-demo build ## the main job on real data: 336,776 flights in SQLite, 
 demo-trino: setup-trino build ## Trino answers TPC-H from Iceberg tables while SQLite changes them; needs micromamba
 	$(PYTHON) tools/demo_trino.py
 
-slt: setup-test-fast build ## run one .slt file: make slt FILE=merge/columns
+slt: setup-slt build ## run one .slt file: make slt FILE=merge/columns
 	@tools/test.sh slt '$(FILE)'
 
-test-fast: setup-test-fast build ## run the unit tests, and the .slt files in one configuration
-	@tools/test.sh fast
+test: setup-test build ## run the unit tests, the .slt files and a smoke test of each feature, without root; ONLY=lake selects some
+	@tools/test.sh test '$(ONLY)'
 
-test: setup-test build ## test every feature, without root; ONLY=text runs the tests whose names contain the text
-	@tools/test.sh default '$(ONLY)'
-
-test-hosts: setup build ## test with other languages, DuckDB versions, servers and a browser; takes ONLY=text too
-	@tools/test.sh hosts '$(ONLY)'
+test-hosts: setup build ## run the other tests, with servers and other languages; ONLY=lake selects from both tiers
+	@tools/test.sh test-hosts '$(ONLY)'
 
 test-dist: setup-test-dist dist manual ## install each package in an empty environment, and run the manual's examples
 	MANIAC_PACKAGES=dist/packages/$(TARGET) $(PYTHON) -m unittest discover -v -s tools -p test_packages.py
@@ -101,10 +98,12 @@ test-macos: setup-test-macos ## on Linux: compile for macOS, and test its portab
 
 verify: check test-hosts test ## run the checks and both tiers of tests
 
-check: setup-check deny-tool header-check proto-check ## check the format, lints, licences and advisories
+lint: setup-check header-check ## check the format, the lints and the C header
 	.venv/bin/ruff check
 	@for w in $(WORKSPACES); do echo "fmt $$w"; cargo fmt --manifest-path $$w --all -- --check || exit 1; done
 	@for w in $(WORKSPACES); do echo "clippy $$w"; (cd $$(dirname $$w) && cargo clippy --workspace --all-targets --locked -- -D warnings) || exit 1; done
+
+check: lint deny-tool proto-check ## also check the build without features, the gRPC code, licences and advisories
 	@for w in . clients; do echo "clippy $$w without features"; (cd $$w && cargo clippy --workspace --all-targets --locked --no-default-features -- -D warnings) || exit 1; done
 	@for w in $(WORKSPACES); do echo "deny $$w"; $(DENY) --manifest-path $$w check --hide-inclusion-graph bans licenses sources || exit 1; done
 	@# Advisories come from a database on the network: without it that check is left out, and says so.
@@ -143,9 +142,9 @@ bench: ## every benchmark with a tenth of its work: target/bench/quick/RESULTS.m
 bench-full: ## every benchmark in full, for hours: bench/RESULTS.md, which is kept
 	bench/run.sh
 
-torture: setup build ## run the random tests with new seeds for MINUTES=30; SUITES='a b' selects some
+torture: setup build ## run the sweeps in full, with new seeds, for MINUTES=30; ONLY=lake or SUITES='a b' selects some
 	@$(PYTHON) tools/torture.py --minutes '$(MINUTES)' $(if $(JOBS),--jobs '$(JOBS)') \
-	    $(if $(SEED),--seed '$(SEED)') $(if $(SCALE),--scale '$(SCALE)') $(SUITES)
+	    $(if $(SEED),--seed '$(SEED)') $(if $(SCALE),--scale '$(SCALE)') --only '$(ONLY)' $(SUITES)
 
 soak: setup-soak build ## run a service beside real applications for an hour, and plot its resources
 	rm -rf $(BUILD)/soak && mkdir -p $(BUILD)/soak

@@ -4,7 +4,7 @@
 #
 #   build       a C and a C++ compiler, Python, and DuckDB's shell for `maniac query`
 #   demo        sqlite3, openssl, DuckLake and the demo's data
-#   test-fast   cargo-nextest
+#   slt         cargo-nextest
 #   test        more Python packages, and nothing that needs root
 #   test-hosts  other languages, other versions of DuckDB, servers and a browser
 #   test-dist   Zig and mdBook
@@ -30,7 +30,7 @@ OTHER_DUCKDB_VERSIONS="1.4.4 1.5.6 2.0.1"
 case ${1:-} in
 build) level=1 ;;
 demo | check | dist | manual | trino | spark | consumers) level=2 ;;
-test-fast | test-arm | test-musl) level=3 ;;
+slt | test-arm | test-musl) level=3 ;;
 test | test-macos) level=4 ;;
 test-hosts | test-dist | soak | bench | wagtail) level=5 ;;
 *) echo "usage: tools/setup.sh NAME, where NAME is a make target such as build, demo or test" >&2 && exit 2 ;;

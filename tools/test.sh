@@ -1,66 +1,100 @@
 #!/bin/sh
 # Runs tests against dist/. The Makefile calls it after the setup and the build.
 #
-#   test.sh slt FILE        one .slt file, by its path or as folder/name
-#   test.sh fast            the unit tests, and the .slt files in the default configuration
-#   test.sh default [TEXT]  the tests of `make test`; with TEXT, only those whose names contain it
-#   test.sh hosts [TEXT]    the others. The filter in .config/nextest.toml separates the two tiers.
+#   test.sh slt FILE           one .slt file, by its path or as folder/name
+#   test.sh test [ONLY]        the first tier
+#   test.sh test-hosts [ONLY]  the second tier; with ONLY, the matching tests of both tiers
+#
+# ONLY is a list of words. Each is the folder of a crate, or a part of the tests' names.
 set -u
 cd "$(dirname "$0")/.." || exit
 root=$PWD
+
+# The unit tests, the .slt files in the default configuration, which are named folder/file, and the
+# process tests that are named smoke_*.
+FIRST_TIER='not kind(test) | test(/^[^\/]+\/[^\/]+$/) | test(/(^|::)smoke_/)'
 
 # A test takes two of these slots, or one if it mostly waits for servers (.config/nextest.toml).
 export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$(($(nproc 2>/dev/null || sysctl -n hw.ncpu) * 3))}"
 
 # `--workspace` keeps the features of `make build`. With `-p`, Cargo would compile crates again.
-nextest() { cargo nextest run --locked --workspace --config-file "$root/.config/nextest.toml" "$@"; }
+nextest() { cargo nextest run --locked --workspace --color never --config-file "$root/.config/nextest.toml" "$@"; }
 
-case $1 in
-slt)
+if [ "$1" = slt ]; then
     name=${2##*slt/}
     name=${name%.slt}
     [ -f "sql-tests/slt/$name.slt" ] ||
         { echo "FILE='$2' names no file in sql-tests/slt/. Example: make slt FILE=merge/columns" >&2; exit 2; }
     nextest --test slt -E "test(=$name)"
     exit
-    ;;
-fast)
-    # In other configurations, a test's name has three parts: configuration/folder/file.
-    nextest --lib --test slt -E 'not test(/\/.*\//)'
-    exit
-    ;;
-esac
+fi
 
-tier=$1 only=${2:-}
+tier=$1 only=${2:-} start=$(date +%s)
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
-
-filter="default()"
-[ "$tier" = default ] || filter="not default()"
+: >"$logs/skipped"
 
 # A test's name ends with the privilege that it needs. Without that, nextest counts it as skipped.
+runnable="all()"
 skip() {
-    filter="$filter & not test(/_$1\$/)"
+    runnable="$runnable & not test(/_$1\$/)"
     echo "SKIPPED the tests named *_$1, because $2." >>"$logs/skipped"
 }
-: >"$logs/skipped"
-[ "$(id -u)" -eq 0 ] || skip as_root "this user is not root"
-unshare -rm mount -t tmpfs tmpfs /tmp 2>/dev/null || skip in_a_namespace "\`unshare -rm\` is not permitted"
-[ "$tier" = default ] || unshare -nm true 2>/dev/null || skip in_a_network "this user cannot create network namespaces"
+
+if [ "$tier" = test ]; then
+    suites="root clients" others="tools doctests"
+else
+    suites="root clients torture" others="workflows packages"
+    [ "$(id -u)" -eq 0 ] || skip as_root "this user is not root"
+    unshare -rm mount -t tmpfs tmpfs /tmp 2>/dev/null || skip in_a_namespace "\`unshare -rm\` is not permitted"
+    unshare -nm true 2>/dev/null || skip in_a_network "this user cannot create network namespaces"
+fi
+# The other tests use /proc, namespaces, or a preloaded library that injects faults.
+if [ "$(uname -s)" = Darwin ]; then
+    others=doctests runnable="not package(/^maniac-(sql-tests|oracle)$/) | test(/^manual::/)"
+    echo "SKIPPED the tests of tools/ and most of sql-tests/tests/, which need Linux." >>"$logs/skipped"
+fi
+[ -n "$only" ] || suites="$others $suites"
+
+# Prints the filter for a word of ONLY in the current workspace, or nothing for a crate of another.
+word_filter() {
+    manifest=$root/$1/Cargo.toml
+    if ! grep -qs '^\[package\]' "$manifest"; then
+        echo "test(~$1)"
+    elif [ "$(cargo locate-project --workspace --manifest-path "$manifest")" = "$(cargo locate-project)" ]; then
+        echo "package(=$(sed -n 's/^name = "\(.*\)"/\1/p' "$manifest" | head -1))"
+    fi
+}
+
+# workspace TARGETS...: runs the selected tests of the current workspace. TARGETS are the options of
+# Cargo that build its part of the first tier, if it has one.
+workspace() {
+    selected="all()"
+    [ -z "$only" ] || selected=$(for word in $only; do word_filter "$word"; done | paste -sd'|' -)
+    [ -n "$selected" ] || return 0
+    if [ "$tier" = test ]; then
+        selected="($selected) & ($FIRST_TIER)"
+    else
+        [ -n "$only" ] || [ $# -eq 0 ] || selected="not ($FIRST_TIER)"
+        set --
+    fi
+    nextest "$@" -E "($selected) & ($runnable)" ${only:+--no-tests=pass}
+}
 
 enter_clients() { cd clients && export MANIAC_LIB_DIR="$root/dist"; }
 
 suite() (
     # shellcheck disable=SC2046 # a list of file names
     case $1 in
-    tools) cd tools && exec ../.venv/bin/python -m unittest -q $(find test_*.py ! -name test_packages.py) ;;
-    packages) exec .venv/bin/python -m unittest discover -q -s tools -p test_packages.py ;;
-    workflows) .venv/hosts/actionlint/bin/actionlint .github/workflows/*.yml; exit ;;
-    doctests) cargo test --locked --workspace --doc && enter_clients && exec cargo test --locked --workspace --doc ;;
-    clients) enter_clients ;;
+    tools) cd tools && ../.venv/bin/python -m unittest -q $(find test_*.py ! -name test_packages.py) ;;
+    packages) .venv/bin/python -m unittest discover -q -s tools -p test_packages.py ;;
+    workflows) .venv/hosts/actionlint/bin/actionlint .github/workflows/*.yml ;;
+    doctests) cargo test --locked --workspace --doc && enter_clients && cargo test --locked --workspace --doc ;;
+    root) workspace --lib --test slt --test process ;;
+    clients) enter_clients && workspace --lib --bins --test tour ;;
     # The tests preload a library that they do not link.
-    torture) cd sql-tests/torture && cargo build --locked --workspace --lib ;;
-    esac && nextest --ignore-default-filter -E "$filter" --no-tests=pass ${only:+-- "$only"}
+    torture) cd sql-tests/torture && cargo build --locked -p maniac-faults && workspace ;;
+    esac
 )
 
 result() {
@@ -68,29 +102,33 @@ result() {
     awk '/Doc-tests/ { doc = 1 } doc && /^test result/ { n += $4 } END { if (doc) print n " passed" }' "$1"
 }
 
-case $tier in
-default) suites="root clients torture" others="tools doctests" ;;
-hosts) suites="root torture" others="workflows packages" ;;
-esac
-# The other tests use /proc, namespaces, or a preloaded library that injects faults.
-if [ "$(uname -s)" = Darwin ]; then
-    suites="root clients" others=doctests filter="$filter & (not package(maniac-sql-tests) | test(/^pages::/))"
-    echo "SKIPPED the tests of tools/, sql-tests/tests/ and sql-tests/torture/, which need Linux." >>"$logs/skipped"
-fi
-[ -n "$only" ] || suites="$others $suites"
 for name in $suites; do
     echo "== $name"
     # POSIX sh has no pipefail.
     { suite "$name" 2>&1 && touch "$logs/$name.ok"; } | tee "$logs/$name.log"
 done
 
+# nextest prints a line such as `PASS [ 1.234s] (7/9) binary name` for each test, and repeats failures.
+sed -n 's/^ *[A-Z][A-Z +-]* \[ *\([0-9.]*\)s\] \(([ 0-9/]*) \)\{0,1\}/\1 /p' "$logs"/*.log | sort -rn | uniq >"$logs/times"
+echo "== the slowest tests"
+awk 'NR <= 10 { printf "%7.1f s  %s\n", $1, $3 }' "$logs/times"
+
 echo "== summary"
 status=0
 for name in $suites; do
     if [ -e "$logs/$name.ok" ]; then verdict=ok; else verdict=FAILED status=1; fi
-    printf '%-7s %-8s %s\n' $verdict "$name" "$(result "$logs/$name.log")"
+    printf '%-7s %-9s %s\n' $verdict "$name" "$(result "$logs/$name.log")"
 done
 cat "$logs/skipped"
-echo "The other skipped tests belong to another tier: make test, make test-hosts or make torture."
-grep -q 'Summary.* [1-9][0-9]* tests\? run' "$logs"/*.log || { echo "No test ran${only:+ for ONLY=$only}." >&2; exit 1; }
+echo "Tests of other tiers${only:+, and those that ONLY does not select,} count as skipped. See docs/testing.md."
+seconds=$(($(date +%s) - start))
+echo "make $tier compiled and ran its tests in $((seconds / 60)) min $((seconds % 60)) s."
+
+# A misspelled word must not pass because another word has selected tests.
+[ $status -ne 0 ] || for word in $only; do
+    grep -qs '^\[package\]' "$word/Cargo.toml" && [ -s "$logs/times" ] && continue
+    cut -d' ' -f3 "$logs/times" | grep -qF -- "$word" && continue
+    echo "No test ran for ONLY=$word. make test-hosts searches both tiers, and make torture the long runs." >&2
+    status=1
+done
 exit $status

@@ -20,6 +20,9 @@ class Manifests(unittest.TestCase):
                 self.assertIn("autotests = false", manifest.read_text(), manifest)
                 declared = re.findall(r"^mod (\w+);", (tests / "main.rs").read_text(), re.MULTILINE)
                 self.assertEqual(modules - {"main"}, set(declared), f"declare each file in {tests}/main.rs")
+            for folder in tests.glob("*/mod.rs"):
+                declared = re.findall(r"^(?:pub )?mod (\w+);", folder.read_text(), re.MULTILINE)
+                self.assertEqual({path.stem for path in folder.parent.glob("*.rs")} - {"mod"}, set(declared), f"declare each file in {folder}")
 
     def test_the_clients_have_the_version_of_the_extensions(self):
         versions = [re.findall(r'^version = "(.*)"', (ROOT / name).read_text(), re.MULTILINE) for name in ("Cargo.toml", "clients/Cargo.toml")]

@@ -42,5 +42,21 @@ class Budget(unittest.TestCase):
             self.assertEqual(pathlib.Path(logs, f"late-{seed}.log").read_text(), f"{seed}\n")
 
 
+class Selection(unittest.TestCase):
+    def test_every_ignored_test_is_in_a_suite(self):
+        ignored = {name for name, is_ignored in torture.process_tests().items() if is_ignored}
+        self.assertIn("store::ageing::tiers_level_off", ignored)
+        self.assertEqual(ignored - {name for suite in torture.SUITES.values() for name in suite.tests}, set())
+
+    def test_every_suite_of_process_tests_has_a_test(self):
+        self.assertEqual([name for name in torture.matching("sql-tests") if not torture.SUITES[name].tests], [])
+
+    def test_only_selects_by_folder_crate_or_name(self):
+        self.assertLess({"catalog_faults", "iceberg", "lakes"}, set(torture.matching("lake")))
+        self.assertNotIn("crash", torture.matching("lake"))
+        self.assertIn("kill_nine", torture.matching("sql-tests"))
+        self.assertEqual(torture.matching("shared/raft"), ["raft_simulation"])
+
+
 if __name__ == "__main__":
     unittest.main()

@@ -1,16 +1,18 @@
 """Runs the random tests with new seeds until a time budget is spent. `make torture` calls it.
 
 The suite that has used the least time runs next. A suite starts at scale 1, which is at least its
-length in `make test`, and doubles its scale while its share of the budget allows. No run starts
+length in `make test-hosts`, and doubles its scale while its share of the budget allows. No run starts
 after the deadline, and no run is interrupted. Compiling does not count against the budget.
 """
 
 import argparse
 import concurrent.futures as futures
 import dataclasses
+import functools
 import os
 import pathlib
 import random
+import re
 import subprocess
 import sys
 import time
@@ -32,10 +34,23 @@ class Suite:
     #: The values at scale 1. The scale divides MANIAC_STRIDE and multiplies the others.
     sizes: dict
     max_scale: int = 64
+    #: The crates of its tests, without `maniac-`, and the names of its tests in sql-tests/tests/.
+    crates: tuple = ()
+    tests: tuple = ()
 
     def environment(self, seed, scale):
         values = {name: max(1, size // scale) if name == "STRIDE" else size * scale for name, size in self.sizes.items()}
         return {f"MANIAC_{name}": str(value) for name, value in {**values, "SEED": seed}.items()}
+
+
+@functools.cache
+def process_tests():
+    """Maps the name of each test in the folders of sql-tests/tests/ to whether it is ignored."""
+    return {
+        f"{path.parent.name}::{path.stem}::{name}": "#[ignore" in attributes
+        for path in ROOT.glob("sql-tests/tests/*/*.rs")
+        for attributes, name in re.findall(r"^#\[test\]\n((?:#.*\n)*)fn (\w+)", path.read_text(), re.MULTILINE)
+    }
 
 
 def build(workspace):
@@ -46,24 +61,24 @@ def build(workspace):
 def tests(crate, pattern, variables="", prepare=(), max_scale=64, **sizes):
     """Returns a suite of the tests in a crate whose names start with a regular expression."""
     workspace = {"oracle": "clients", "torture": TORTURE}.get(crate, ".")
-    selection = f"package(/^maniac-({crate})$/) & test(/^({pattern})/)"
-    command = f"cd {workspace} && {variables} {NEXTEST} --test-threads 1 -E '{selection}'"
-    return Suite(command, [build(workspace), *prepare], sizes, max_scale if sizes else 1)
+    # A pattern omits the prefix `smoke_`, and in sql-tests also the folder.
+    expression = pattern.replace("::", "::(smoke_)?")
+    expression = rf"^\w+::({expression})" if crate == "sql-tests" else f"^({expression})"
+    selection = f"package(/^maniac-({crate})$/) & test(/{expression}/)"
+    names = tuple(name for name in process_tests() if crate == "sql-tests" and re.match(expression, name))
+    command = f"cd {workspace} && {variables} {NEXTEST} --test-threads 1 --run-ignored all -E '{selection}'"
+    return Suite(command, [build(workspace), *prepare], sizes, max_scale if sizes else 1, tuple(crate.split("|")), names)
 
 
 def sql(pattern, *arguments, **keywords):
     return tests("sql-tests", pattern, *arguments, **keywords)
 
 
-def with_ignored(suite):
-    return dataclasses.replace(suite, command=suite.command + " --run-ignored all")
-
-
 def kafka(transaction_version):
     """Returns the tests of Kafka with a simulated cluster that aborts transactions and fences."""
     example = "cargo build --locked --manifest-path clients/Cargo.toml --features kafka-cluster --example kafka_cluster"
     cluster = f"MANIAC_KAFKA_CLUSTER='{TARGET}/debug/examples/kafka_cluster {transaction_version}'"
-    return with_ignored(sql("events::kafka_", cluster, [example], max_scale=8, STEPS=300))
+    return sql("events::kafka_", cluster, [example], max_scale=8, STEPS=300)
 
 
 LONG = "MANIAC_STEPS=60"
@@ -111,26 +126,26 @@ SUITES = {
     "followed_files": sql("followed_files::random_", max_scale=8, SCALE=4),
     "fast_forwards": sql("merge_options::random_"),
     "migrations": sql("migrations::random_"),
-    "wagtail": with_ignored(sql("orms::wagtail_", "", ["tools/setup.sh wagtail"])),
+    "wagtail": sql("orms::wagtail_", "", ["tools/setup.sh wagtail"]),
     "undo": sql("undo::random_", max_scale=8, CASES=50),
     "clones": sql("clones::random_"),
     "notes": sql("clones::devices_of_a_notes", max_scale=4, DAYS=365),
     "http": sql("monitoring::clients_"),
     "events": sql("events::(random_|kafka_resumes)", max_scale=4, STEPS=200),
-    "event_consumers": with_ignored(sql("events::real_", "", ["tools/setup.sh consumers"], max_scale=4, STEPS=200)),
+    "event_consumers": sql("events::real_", "", ["tools/setup.sh consumers"], max_scale=4, STEPS=200),
     **{f"kafka_{version}": kafka(version) for version in (1, 2)},
     "routing": sql("routing::random_", max_scale=8, CASES=400),
-    "ageing": with_ignored(sql("ageing::", max_scale=4, DAYS=48)),
+    "ageing": sql("ageing::", max_scale=4, DAYS=48),
     "lake_takeovers": sql("lake_waits::random_", max_scale=8, CASES=4),
     "tenants": sql("tenants::random_", ROUNDS=8),
     "iceberg": sql("iceberg::random_", max_scale=16, SCALE=2),
-    "catalog_faults": with_ignored(sql("catalog_faults::random_", max_scale=16, SCALE=3)),
+    "catalog_faults": sql("catalog_faults::random_", max_scale=16, SCALE=3),
     "trino": Suite(".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4),
     "trino_rules": Suite(f"{ICEBERG_RULES} trino", ["tools/setup.sh trino"], {}, 1),
     "spark_rules": Suite(f"{ICEBERG_RULES} spark", ["tools/setup.sh spark"], {}, 1),
     "buckets": sql(BUCKETS, CASES=3),
     "deployments": sql("deployments::(random|abandoned)_", f"MANIAC_MINIO='{MINIO}/bin/minio'", [INSTALL_MINIO], 4, ROUNDS=1),
-    "bucket_leaders": with_ignored(sql("bucket_leaders::a_new_leader_")),
+    "bucket_leaders": sql("bucket_leaders::a_new_leader_"),
     "bucket_kills": sql("bucket_kills::", STRIDE=41),
     # A second S3 server, so that no quirk of the first is mistaken for the protocol.
     "other_s3": sql(
@@ -152,13 +167,13 @@ SUITES = {
     "located_keys": sql("located_keys::", max_scale=4, STEPS=15),
     "branches_over": sql("branches_over::", LONG, CASES=2),
     "materialized_views": sql("materialized_views::(views|random)_", "MANIAC_STEPS=30", CASES=5),
-    "composed_views": with_ignored(sql("materialized_views::composed_", max_scale=4, STEPS=5)),
+    "composed_views": sql("materialized_views::composed_", max_scale=4, STEPS=5),
     "view_state": sql("materialized_views::state_in_memory", max_scale=1, COMMITS=10_000),
     "dashboard_views": sql("materialized_views::(time_windows|wide_tables)", max_scale=4, STEPS=12),
-    "tpc_views": with_ignored(sql("materialized_views::tpc")),
+    "tpc_views": sql("materialized_views::tpc"),
     "tier_times": sql("tier_times::", LONG, CASES=1),
     "tier_readers": sql("tier_readers::", ROUNDS=40),
-    "lake_ageing": with_ignored(sql("lake_ageing::(random_|compaction_)", max_scale=4, SCALE=1)),
+    "lake_ageing": sql("lake_ageing::(random_|compaction_)", max_scale=4, SCALE=1),
     "lake_flushes": sql("lake_flushes::.*many_shapes", ROUNDS=5),
     "lakes": tests("slt", r".*\/lake\/", STRIDE=9),
 }
@@ -219,9 +234,19 @@ def spend(suites, seconds, jobs):
                 state.runs, state.used, state.failed = state.runs + 1, state.used + state.last_duration, not passed
 
 
+def matching(word):
+    """Returns the names of the suites that a word of ONLY selects: a crate's folder, or a part of a name."""
+    manifest = ROOT / word / "Cargo.toml"
+    if manifest.exists():
+        crate = re.findall(r'^name = "maniac-(.*)"', manifest.read_text(), re.MULTILINE)[:1]
+        return [name for name, suite in SUITES.items() if crate and crate[0] in suite.crates]
+    return [name for name, suite in SUITES.items() if any(word in text for text in (name, *suite.tests))]
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("suites", nargs="*", default=list(SUITES))
+    parser.add_argument("suites", nargs="*")
+    parser.add_argument("--only", default="", help="folders of crates, or parts of the names of tests and suites")
     parser.add_argument("--minutes", type=float, required=True)
     parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)), help="suites that run at once")
     parser.add_argument("--seed", type=int, help="run each suite once with this seed")
@@ -231,7 +256,10 @@ def main():
         parser.error(f"unknown suite {', '.join(unknown)}; the suites are {' '.join(SUITES)}")
     if not all(value > 0 for value in (arguments.minutes, arguments.jobs, arguments.scale)):
         parser.error("MINUTES, JOBS and SCALE must be greater than 0")
-    suites = {name: SUITES[name] for name in arguments.suites}
+    names = arguments.suites + [name for word in arguments.only.split() for name in matching(word)]
+    if arguments.only and not names:
+        parser.error(f"ONLY='{arguments.only}' selects no suite; the suites are {' '.join(SUITES)}")
+    suites = {name: SUITES[name] for name in names or SUITES}
 
     LOGS.mkdir(parents=True, exist_ok=True)
     for command in dict.fromkeys(command for suite in suites.values() for command in suite.prepare):
@@ -241,13 +269,19 @@ def main():
     if arguments.seed is not None:
         return not all([run(name, suite, arguments.seed, arguments.scale)[0] for name, suite in suites.items()])
 
+    start = time.monotonic()
     progress = spend(suites, arguments.minutes * 60, arguments.jobs)
+    print("== the slowest suites, by their last run")
+    for name, state in sorted(progress.items(), key=lambda item: -item[1].last_duration)[:10]:
+        if state.runs:
+            print(f"{state.last_duration:7.1f} s  {name} at scale {state.last_scale}")
     print("== summary")
     for name, state in sorted(progress.items()):
         verdict = "FAILED" if state.failed else "ok" if state.runs else "NOT RUN"
         print(f"{verdict:7} {name:22} {state.runs:3} runs {state.used:5.0f} s")
     if not all(state.runs for state in progress.values()):
         print("The budget ended before every suite had run. Raise MINUTES, or select some with SUITES.")
+    print("make torture ran its suites in {} min {} s.".format(*divmod(int(time.monotonic() - start), 60)))
     return any(state.failed for state in progress.values())
 
 

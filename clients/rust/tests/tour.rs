@@ -3,7 +3,7 @@
 use sqlite_maniac::{DatabaseManager, OnConflict};
 
 #[test]
-fn a_branch_is_forked_changed_and_merged() {
+fn smoke_a_branch_is_forked_changed_and_merged() {
     let directory = tempfile::tempdir().unwrap();
     let db = DatabaseManager::new(directory.path()).create_database("my app?").unwrap();
     let main = db.branch("main").unwrap();

@@ -1,0 +1,28 @@
+//! `maniac query` and `[[mirror]]`. The cases are in `hosts/served_mirrors.py`.
+
+use maniac_sql_tests::python::run_cases;
+
+#[test]
+fn smoke_a_query_needs_no_service() {
+    run_cases("served_mirrors.py", &["formats_and_errors", "the_kept_mirror"]);
+}
+
+#[test]
+fn a_failed_mirror_is_restarted_and_stops_no_backup() {
+    run_cases("served_mirrors.py", &["without_duckdb", "crashes_and_reloads", "out_of_memory"]);
+}
+
+#[test]
+fn a_query_ends_with_its_command() {
+    run_cases("served_mirrors.py", &["cancellation"]);
+}
+
+#[test]
+fn each_kind_of_mirror_is_served() {
+    run_cases("served_mirrors.py", &["settings", "the_manuals_lake", "tenants"]);
+}
+
+#[test]
+fn clients_of_quack_can_only_read() {
+    run_cases("served_mirrors.py", &["quack"]);
+}

@@ -1,0 +1,5 @@
+//! Following a plain SQLite file.
+
+mod copies;
+mod followed_files;
+mod follower_health;

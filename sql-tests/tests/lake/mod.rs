@@ -1,0 +1,12 @@
+//! Mirrors in a DuckLake, and their Iceberg metadata.
+
+mod catalog_faults;
+mod iceberg;
+mod lake_ageing;
+mod lake_direct;
+mod lake_fencing;
+mod lake_flushes;
+mod lake_maintenance;
+mod lake_options;
+mod lake_others;
+mod lake_waits;

@@ -1,0 +1,7 @@
+//! Drivers and frameworks of other languages.
+
+mod c_client;
+mod node_duckdb;
+mod orms;
+mod plain_names;
+mod python_hosts;

@@ -1,0 +1,4 @@
+//! The examples and the reference of the manual.
+
+mod pages;
+mod reference;

@@ -1,0 +1,342 @@
+//! The SQL of README.md and of the pages in docs/ works when it is pasted: a page's blocks are run
+//! in order in an empty directory, and what the page shows is what comes back.
+//!
+//! Blocks that begin with ```` ```sql sqlite ```` or ```` ```sql duckdb ```` go to a session each,
+//! started as the pages say. A page with more sessions names them: ```` ```sql sqlite two ````. A
+//! ```` ```text ```` block right after one is what that one prints at its end, and ```` ```text
+//! error ```` what it prints to standard error, which is nothing otherwise. A ```` ```sh run ````
+//! block goes to a shell that has the `maniac` command. A ```` ```sh service ```` block is one such
+//! command, which runs until the end of the page. The times of commits are not compared.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+
+use maniac_sql_tests::Tools;
+use maniac_sql_tests::port::Port;
+use maniac_sql_tests::process::{Output, Process};
+use maniac_sql_tests::session::TIMEOUT;
+use maniac_sql_tests::tools::workspace_root;
+
+#[derive(Debug, PartialEq)]
+struct Block {
+    label: String,
+    text: String,
+    line: usize,
+}
+
+fn blocks(markdown: &str) -> Vec<Block> {
+    let mut found: Vec<Block> = Vec::new();
+    let mut open = false;
+    for (number, line) in markdown.lines().enumerate() {
+        match (open, line.strip_prefix("```")) {
+            (false, Some(label)) => {
+                open = true;
+                found.push(Block { label: label.into(), text: String::new(), line: number + 1 });
+            }
+            (true, Some(_)) => open = false,
+            (true, None) => {
+                let block = found.last_mut().expect("a block is open");
+                block.text += line;
+                block.text.push('\n');
+            }
+            (false, None) => {}
+        }
+    }
+    assert!(!open, "a block is never closed");
+    found
+}
+
+/// Runs a block as a person pastes it, and returns what was printed.
+fn paste(process: &mut Process, location: &str, block: &Block) -> Output {
+    let marker = format!("@@line {}@@", block.line);
+    let input = format!("{}.print \"{marker}\"\n", block.text);
+    process.exchange(&input, &format!("{marker}\n"), TIMEOUT).unwrap_or_else(|error| panic!("{location}: {error}"))
+}
+
+/// The line that a script's errors name is not there when a person pastes the statement.
+fn without_lines(stderr: &str) -> String {
+    let one = |line: &str| match line.split_once(" near line ") {
+        Some((before, after)) => before.to_owned() + after.trim_start_matches(|c: char| c.is_ascii_digit()),
+        None => line.to_owned(),
+    };
+    stderr.trim().lines().map(|line| one(line) + "\n").collect()
+}
+
+fn without_times(text: &str) -> String {
+    let is_time = |word: &str| word.len() == "2026-05-01T12:00:00.000Z".len() && word.ends_with('Z');
+    text.split(' ').map(|word| if is_time(word) { "TIME" } else { word }).collect::<Vec<_>>().join(" ")
+}
+
+fn link(directory: &Path, name: &str, target: &Path) {
+    std::os::unix::fs::symlink(target, directory.join(name)).unwrap();
+}
+
+/// Replaces the ports that a page's nodes listen on with free ports of this machine.
+fn on_free_ports(page: &str, free: &[Port]) -> String {
+    (5001..).zip(free).fold(page.to_owned(), |page, (port, free)| {
+        page.replace(&format!("127.0.0.1:{port}"), &free.address.to_string())
+    })
+}
+
+/// Runs a page, and returns how often it shows what is printed.
+fn run(page: &str) -> usize {
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
+    link(directory.path(), "dist", &tools.dist);
+    link(directory.path(), ".venv", &workspace_root().join(".venv"));
+
+    let ports = [(); 4].map(|()| Port::reserve().unwrap());
+    let text = on_free_ports(&std::fs::read_to_string(workspace_root().join(page)).unwrap(), &ports);
+    let text = text.replace("/tmp/maniac-bucket", &directory.path().join("bucket").to_string_lossy());
+    let text = text.replace(".venv/tools/ducklake.duckdb_extension", &tools.ducklake.to_string_lossy());
+    // A page shows who leads, and that must hold on a machine that stalls.
+    let text = text.replace(r#""listen":"#, r#""election_timeout": "20 seconds", "listen":"#);
+    let blocks = blocks(&text);
+    let start = |program: &Path, arguments: &[&str]| Process::spawn(program, arguments, directory.path(), &[]).unwrap();
+    let mut sessions: BTreeMap<&str, Process> = BTreeMap::new();
+
+    let (mut compared, mut services) = (0, Vec::new());
+    for (at, block) in blocks.iter().enumerate() {
+        let location = format!("{page}:{}", block.line);
+        let printed = if let Some(name) = block.label.strip_prefix("sql ") {
+            let session = sessions.entry(name).or_insert_with(|| match name.split(' ').next() {
+                Some("sqlite") => start(&tools.sqlite3, &["-batch", "-init", "/dev/null"]),
+                Some("duckdb") => start(&tools.duckdb, &["-batch", "-unsigned", "-init", "/dev/null"]),
+                _ => panic!("{location}: no program is called {name}"),
+            });
+            paste(session, &location, block)
+        } else if block.label == "sh service" {
+            let script = format!("PATH=$PWD/dist/bin:$PATH\nexec 2>&1 {}", block.text);
+            let mut service = start("sh".as_ref(), &["-ec", &script]);
+            let printed = service.exchange("", "maniac: info:", TIMEOUT).unwrap();
+            services.push(service);
+            printed
+        } else if block.label == "sh run" {
+            let script = format!("PATH=$PWD/dist/bin:$PATH\n{}", block.text);
+            let (status, printed) = start("sh".as_ref(), &["-ec", &script]).finish(TIMEOUT).unwrap();
+            assert!(status.success(), "{location}: {}", printed.stderr);
+            printed
+        } else {
+            continue;
+        };
+        let shown = |label: &str| blocks.get(at + 1).filter(|next| next.label == label);
+        let error = shown("text error").map_or("", |error| &error.text);
+        assert_eq!(without_lines(&printed.stderr), error, "{location}: errors (left), and what is shown of them");
+        if let Some(shown) = shown("text") {
+            // Only the end: a CALL before the query prints a table of its own.
+            let end = printed.stdout.trim_end().lines().rev().take(shown.text.lines().count()).collect::<Vec<_>>();
+            let end: String = end.into_iter().rev().map(|line| format!("{line}\n")).collect();
+            let (end, expected) = (without_times(&end), without_times(&shown.text));
+            assert_eq!(end, expected, "{page}:{}: what is printed (left), what is shown", shown.line);
+            compared += 1;
+        }
+    }
+    // A shell whose input had an error says so at its end.
+    let fails = blocks.iter().any(|block| block.label == "text error");
+    for (name, mut process) in sessions {
+        let (status, output) = process.finish(TIMEOUT).unwrap();
+        assert!(
+            status.success() || fails && status.code() == Some(1),
+            "{page}: {name} ends with {status}: {}",
+            output.stderr
+        );
+    }
+    compared
+}
+
+#[test]
+fn smoke_readme() {
+    assert_eq!(run("README.md"), 2);
+}
+
+#[test]
+fn smoke_history() {
+    assert_eq!(run("docs/history.md"), 4);
+}
+
+#[test]
+fn smoke_events() {
+    assert_eq!(run("docs/events.md"), 3);
+}
+
+#[test]
+fn smoke_tour() {
+    assert!(run("docs/tour.md") >= 5, "the tour shows results");
+}
+
+#[test]
+fn smoke_routing() {
+    assert_eq!(run("docs/routing.md"), 2);
+}
+
+#[test]
+fn smoke_tenants() {
+    assert_eq!(run("docs/tenants.md"), 2);
+}
+
+#[test]
+fn smoke_follow() {
+    assert_eq!(run("docs/follow.md"), 3);
+}
+
+#[test]
+fn smoke_command() {
+    assert_eq!(run("docs/command.md"), 2);
+}
+
+#[test]
+fn smoke_recipes() {
+    assert_eq!(run("docs/recipes.md"), 1);
+}
+
+#[test]
+fn smoke_sqlite() {
+    assert!(run("docs/sqlite.md") >= 5);
+}
+
+#[test]
+fn smoke_merges() {
+    assert!(run("docs/merges.md") >= 5);
+}
+
+#[test]
+fn smoke_migrations() {
+    assert!(run("docs/migrations.md") >= 3);
+}
+
+#[test]
+fn smoke_clones() {
+    assert_eq!(run("docs/clones.md"), 3);
+}
+
+#[test]
+fn smoke_merge_rules() {
+    assert_eq!(run("docs/merge-rules.md"), 1);
+}
+
+#[test]
+fn smoke_monitoring() {
+    assert_eq!(run("docs/monitoring.md"), 1);
+}
+
+#[test]
+fn smoke_iceberg() {
+    assert_eq!(run("docs/iceberg.md"), 2);
+}
+
+#[test]
+fn smoke_duckdb() {
+    assert!(run("docs/duckdb.md") >= 5);
+}
+
+#[test]
+fn smoke_types() {
+    assert!(run("docs/types.md") >= 3);
+}
+
+#[test]
+fn smoke_views() {
+    assert!(run("docs/views.md") >= 3);
+}
+
+#[test]
+fn smoke_wide_tables() {
+    assert_eq!(run("docs/wide-tables.md"), 2);
+}
+
+#[test]
+fn smoke_evolution() {
+    assert_eq!(run("docs/evolution.md"), 3);
+}
+
+#[test]
+fn smoke_mappings() {
+    assert!(run("docs/mappings.md") >= 4);
+}
+
+#[test]
+fn smoke_branches() {
+    assert!(run("docs/branches.md") >= 3);
+}
+
+#[test]
+fn smoke_lakes() {
+    assert!(run("docs/lakes.md") >= 2);
+}
+
+#[test]
+fn smoke_tiers() {
+    assert!(run("docs/tiers.md") >= 3);
+}
+
+#[test]
+fn smoke_buckets() {
+    assert_eq!(run("docs/remote.md"), 4);
+}
+
+#[test]
+fn smoke_clusters() {
+    assert!(run("docs/cluster.md") >= 1);
+}
+
+/// A page with SQL that a person would paste has a test above.
+#[test]
+fn smoke_every_page_is_run() {
+    let tested = [
+        "routing.md",
+        "sqlite.md",
+        "merges.md",
+        "migrations.md",
+        "clones.md",
+        "merge-rules.md",
+        "monitoring.md",
+        "iceberg.md",
+        "events.md",
+        "duckdb.md",
+        "types.md",
+        "views.md",
+        "wide-tables.md",
+        "mappings.md",
+        "evolution.md",
+        "branches.md",
+        "tenants.md",
+        "lakes.md",
+        "tiers.md",
+        "remote.md",
+        "cluster.md",
+        "tour.md",
+        "follow.md",
+        "command.md",
+        "recipes.md",
+        "history.md",
+    ];
+    for page in std::fs::read_dir(workspace_root().join("docs")).unwrap() {
+        let page = page.unwrap();
+        let name = page.file_name().into_string().unwrap();
+        if name.ends_with(".md") && !tested.contains(&name.as_str()) {
+            let text = std::fs::read_to_string(page.path()).unwrap();
+            assert!(
+                blocks(&text).iter().all(|block| !block.label.starts_with("sql ") && block.label != "sh run"),
+                "{name} has SQL that nothing runs"
+            );
+        }
+    }
+}
+
+/// The commands that the README names are the Makefile's.
+#[test]
+fn smoke_make_targets_exist() {
+    let root = workspace_root();
+    let readme = std::fs::read_to_string(root.join("README.md")).unwrap();
+    let help = Command::new("make").arg("help").current_dir(&root).output().unwrap();
+    let help = String::from_utf8(help.stdout).unwrap();
+    // At the start of a line, or set as code.
+    let of_lines = readme.lines().filter_map(|line| line.strip_prefix("make "));
+    let of_text = readme.split('`').skip(1).step_by(2).filter_map(|code| code.strip_prefix("make "));
+    let named: Vec<&str> = of_lines.chain(of_text).filter_map(|rest| rest.split_whitespace().next()).collect();
+    assert!(named.contains(&"demo") && named.contains(&"test"), "the two commands are among {named:?}");
+    for target in named {
+        assert!(help.contains(&format!("make {target} ")), "make {target} is not in make help:\n{help}");
+    }
+}

@@ -1,0 +1,11 @@
+//! Merges, clones, undo and online migrations.
+
+mod branches_differ;
+mod clones;
+mod merge_graphs;
+mod merge_options;
+mod migrations;
+mod renamed_columns;
+mod schema_merges;
+mod undo;
+mod virtual_merges;

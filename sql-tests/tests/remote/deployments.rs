@@ -1,0 +1,51 @@
+//! Leases, handovers and histories that are set aside. The cases are in `hosts/deployments.py`.
+
+use maniac_sql_tests::python::run_cases;
+
+#[test]
+fn random_deployments_lose_no_commit() {
+    run_cases("deployments.py", &["random_deployments"]);
+}
+
+#[test]
+fn a_lease_is_resumed_and_handed_over() {
+    run_cases("deployments.py", &["the_same_store_resumes", "handovers"]);
+}
+
+#[test]
+fn a_second_follower_stands_by() {
+    run_cases("deployments.py", &["followers_stand_by"]);
+}
+
+#[test]
+fn only_an_empty_prefix_starts_empty() {
+    run_cases("deployments.py", &["first_starts"]);
+}
+
+#[test]
+fn abandoned_history_is_kept() {
+    run_cases(
+        "deployments.py",
+        &["a_file_goes_back_in_time", "a_store_goes_back_in_time", "a_restored_store_gets_another_key"],
+    );
+}
+
+#[test]
+fn the_recipes_run_in_a_namespace() {
+    run_cases("deployments.py", &["recipes"]);
+}
+
+#[test]
+fn smoke_the_application_gets_the_intended_file() {
+    run_cases("deployments.py", &["a_stale_disk_goes_back_in_time", "a_link_to_a_new_volume"]);
+}
+
+#[test]
+fn a_handover_needs_a_complete_bucket() {
+    run_cases("deployments.py", &["lost_objects", "a_paused_owner_keeps_its_application"]);
+}
+
+#[test]
+fn no_application_outlives_its_backup() {
+    run_cases("deployments.py", &["a_kill_ends_the_process_group"]);
+}

@@ -1,0 +1,15 @@
+//! Stores: commits, crashes, retention and formats.
+
+mod ageing;
+mod failed_commits;
+mod file_controls;
+mod incremental_blobs;
+mod interrupts;
+mod kill_nine;
+mod live_copies;
+mod older_formats;
+mod other_openers;
+mod reconnects;
+mod shared_files;
+mod stored_history;
+mod wrong_clocks;

@@ -1,0 +1,5 @@
+//! Tiered mirrors.
+
+mod cold_files;
+mod tier_readers;
+mod tier_times;
