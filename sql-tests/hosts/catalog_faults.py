@@ -121,7 +121,7 @@ def sweep(shop, faults, stride, wanted=b""):
                 print(fault, "at", shape.decode(), file=sys.stderr)
                 return fault
 
-    for _ in itertools.count() if SCALE > 1 else range(4):
+    for _ in itertools.count() if SCALE > 1 else range(2):
         before, limit = len(done), len(done) + shop.random.randint(2, 6)
         shop.proxy.fault = choose
         shop.work()

@@ -145,7 +145,7 @@ def small_history():
 
 def killed_at_each_step():
     subprocess.run(["cc", "-shared", "-fPIC", "-o", "kill.so", ROOT / "sql-tests/hosts/kill_at.c", "-ldl"], check=True)
-    for step in itertools.count(1):
+    for step in itertools.count(1, int(os.environ.get("MANIAC_STRIDE", 5))):
         first = small_history()
         expected, killer = history(first), {"LD_PRELOAD": "./kill.so", "KILL_AT": str(step)}
         code = subprocess.run([MANIAC, "erase", STORE, "--before", str(first), "--yes"], env=os.environ | killer, capture_output=True).returncode

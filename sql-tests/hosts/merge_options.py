@@ -94,7 +94,7 @@ def fast_forward():
 
 def random_fast_forwards():
     """Branches take each other's pages, between checkpoints, pruning and reopening."""
-    for seed in range(SEED * 100, SEED * 100 + 4 * SCALE):
+    for seed in range(SEED * 100, SEED * 100 + SCALE):
         rng, name = random.Random(seed), f"s{seed}"
         main = open_store(name)
         main.executescript(f"CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t SELECT i, zeroblob(2000) FROM {numbers(400)}")

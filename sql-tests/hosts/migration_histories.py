@@ -252,7 +252,7 @@ def each_lookup():
 
 
 def random_lookups():
-    for seed in range(SEED * 1000, SEED * 1000 + 15 * SCALE):
+    for seed in range(SEED * 1000, SEED * 1000 + 5 * SCALE):
         rng = random.Random(seed)
         compare_steps(rng.sample(TRACED * 2 + UNTRACED, rng.randint(2, 4)), seed)
 

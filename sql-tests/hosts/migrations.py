@@ -118,7 +118,7 @@ def writer(step, name="s"):
 
 
 def random_scripts():
-    for seed in range(SEED * 1000, SEED * 1000 + 30 * SCALE):
+    for seed in range(SEED * 1000, SEED * 1000 + 10 * SCALE):
         rng, store = random.Random(seed), f"s{seed}"
         db, script = create(store), random_script(rng)
         try:

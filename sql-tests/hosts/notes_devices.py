@@ -251,7 +251,7 @@ def run_seeds(seeds):
 
 
 def simulation():
-    run_seeds(range(SEED, SEED + int(os.environ.get("MANIAC_CASES", len(KEYS) * SCALE))))
+    run_seeds(range(SEED, SEED + int(os.environ.get("MANIAC_CASES", SCALE))))
 
 
 def regressions():

@@ -16,7 +16,7 @@ import sys
 import duckdb
 
 EXTENSION, (DRIVER, _, TARGET) = sys.argv[1], sys.argv[2].partition(",")
-SEED, CASES = int(os.environ.get("MANIAC_SEED", 1)), int(os.environ.get("MANIAC_CASES", 150 if TARGET else 600))
+SEED, CASES = int(os.environ.get("MANIAC_SEED", 1)), int(os.environ.get("MANIAC_CASES", 60 if TARGET else 240))
 dice, driver = random.Random(SEED), importlib.import_module(DRIVER)
 pick = lambda *choices: dice.choice(choices)
 

@@ -13,7 +13,7 @@ from following import ROOT, connect, duckdb, run_case
 
 LAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"
 SEED = int(os.environ.get("MANIAC_SEED", "1"))
-STEPS = int(os.environ.get("MANIAC_STEPS", "24"))
+STEPS = int(os.environ.get("MANIAC_STEPS", "12"))
 rng = random.Random(SEED)
 
 

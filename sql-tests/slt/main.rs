@@ -1,7 +1,8 @@
 //! Every .slt file in this crate, one test each, named by folder and file: `vfs/transactions`.
 //!
-//! Every file of `lake/` runs with the default lake. The three other lakes run `OF_CATALOGS` and a
-//! sample of the rest, which `MANIAC_SEED` shifts. With `MANIAC_STRIDE=1` they run all files.
+//! Every file of `lake/` runs with the default lake. The three other lakes run a sample, which
+//! `MANIAC_SEED` shifts, and the other catalogs also run `OF_CATALOGS`. With `MANIAC_STRIDE=1`, all
+//! lakes run all files.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -21,7 +22,7 @@ const CONFIGS: &[(Config, &[&str])] = &[
     (Config::S3_DATA, &["lake"]),
 ];
 
-/// The files of `lake/` that are about what differs between catalogs. They always run with all.
+/// The files of `lake/` that are about what differs between catalogs. All catalogs run them.
 const OF_CATALOGS: [&str; 9] = [
     "doubles",
     "long_texts",
@@ -44,11 +45,12 @@ fn main() -> ExitCode {
     assert!(!files.is_empty(), "no .slt files under {}", folder.display());
     let tools = Tools::find();
     let mut trials = Vec::new();
-    let (stride, seed) = (number("MANIAC_STRIDE", 9) as usize, number("MANIAC_SEED", 0) as usize);
+    let (stride, seed) = (number("MANIAC_STRIDE", 12) as usize, number("MANIAC_SEED", 0) as usize);
     for (turn, (config, only)) in CONFIGS.iter().enumerate() {
         let wanted = |file: &&PathBuf| only.is_empty() || only.iter().any(|name| file.starts_with(folder.join(name)));
         let is_due = |(index, file): &(usize, &PathBuf)| {
-            let is_of_catalogs = OF_CATALOGS.iter().any(|name| file.file_stem() == Some(name.as_ref()));
+            let is_of_catalogs =
+                config.lake != Lake::S3 && OF_CATALOGS.iter().any(|name| file.file_stem() == Some(name.as_ref()));
             config.lake == Lake::File || is_of_catalogs || (index + turn + seed).is_multiple_of(stride)
         };
         let due = files.iter().filter(wanted).enumerate().filter(is_due);

@@ -43,6 +43,17 @@ pub fn number(name: &str, default: u64) -> u64 {
         .map_or(default, |given| given.parse().unwrap_or_else(|_| panic!("{name} is no number: {given}")))
 }
 
+/// Returns true if `make torture` runs this test.
+pub(crate) fn is_torture() -> bool {
+    std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "torture")
+}
+
+/// Returns the first `count` configurations of a sweep, or all of them in `make torture`. The test
+/// needs a suite in `tools/torture.py`.
+pub fn sample<T>(count: usize, configurations: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+    configurations.into_iter().take(if is_torture() { usize::MAX } else { count })
+}
+
 /// Returns every `MANIAC_STRIDE`th positive number. `offset` and `MANIAC_SEED` select the first.
 pub fn strided(default_stride: u64, offset: u64) -> impl Iterator<Item = u64> {
     let stride = number("MANIAC_STRIDE", default_stride);

@@ -29,7 +29,7 @@ pub mod tools;
 pub mod value;
 pub mod view_queries;
 
-pub use dice::number;
+pub use dice::{number, sample};
 pub use expect::Expect;
 pub use flag::SetOnDrop;
 pub use session::{Failure, Kind, Session};

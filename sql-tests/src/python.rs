@@ -5,6 +5,7 @@ use std::process::{Command, Output};
 
 use tempfile::TempDir;
 
+use crate::dice::{is_torture, sample};
 use crate::tools::{python, workspace_root};
 use crate::{Kind, Session, Tools};
 
@@ -12,6 +13,11 @@ use crate::{Kind, Session, Tools};
 /// at the first.
 pub const VERSIONS: [&str; 3] = [WITH_DUCKLAKE, "1.5.6", "2.0.1"];
 pub const WITH_DUCKLAKE: &str = "1.5.5";
+
+/// Returns the oldest and the newest of [`VERSIONS`], and in `make torture` also the one between.
+pub fn sampled_versions() -> impl Iterator<Item = &'static str> {
+    sample(2, [VERSIONS[0], VERSIONS[2], VERSIONS[1]])
+}
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 
@@ -46,7 +52,7 @@ def rows(connection):
 
 /// Returns the time after which a script counts as hung. The scripts of `make torture` are longer.
 fn timeout() -> &'static str {
-    if std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "torture") { "30m" } else { "5m" }
+    if is_torture() { "30m" } else { "5m" }
 }
 
 /// A directory with a store that has a table of 1,000 rows, and its writer.

@@ -25,7 +25,7 @@ fn run(seed: u64, steps: u64) -> [usize; 3] {
 fn captured_changes_match_the_session_extension() {
     let steps = number("MANIAC_STEPS").unwrap_or(30);
     let first = number("MANIAC_SEED").unwrap_or(1);
-    let seeds = first..first + number("MANIAC_CASES").unwrap_or(20);
+    let seeds = first..first + number("MANIAC_CASES").unwrap_or(8);
     println!("seeds {seeds:?}, {steps} transactions each");
     let next = AtomicU64::new(seeds.start);
     let sum = |[a, b, c]: [usize; 3], [x, y, z]: [usize; 3]| [a + x, b + y, c + z];

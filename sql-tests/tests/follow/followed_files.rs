@@ -159,6 +159,7 @@ fn random_twins_restart_their_follower() {
 }
 
 #[test]
+#[ignore = "it repeats a test in another configuration; `make torture` runs it"]
 fn random_twins_restart_without_file_events_in_a_namespace() {
     run_cases("followed_twins.py", &["restarts_without_events"]);
 }

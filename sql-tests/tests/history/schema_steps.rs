@@ -5,10 +5,9 @@
 //! of the whole.
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::{Kind, Session, Tools};
+use maniac_sql_tests::{Kind, Session, Tools, number};
 
 const TABLES: u64 = 120;
-const STEPS: u64 = 60;
 
 fn text(session: &mut Session, sql: &str) -> String {
     let rows = session.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
@@ -117,7 +116,7 @@ fn logged_changes_match_a_full_comparison() {
     session.open("file:shop.maniac?vfs=maniac").unwrap();
     run(&mut session, &format!("CREATE TABLE noise(x); {}", (0..TABLES).map(create).collect::<String>()));
     let mut points = Vec::new();
-    for n in 0..STEPS {
+    for n in 0..number("MANIAC_STEPS", 30) {
         let change = change(&mut dice, n);
         let (setup, change) = change.split_once("COMMIT; BEGIN;").unwrap_or(("", &change));
         run(&mut session, setup);

@@ -47,6 +47,7 @@ fn maintenance_keeps_published_files_in_s3() {
 }
 
 #[test]
+#[ignore = "it repeats a test in another configuration; `make torture` runs it"]
 fn maintenance_keeps_published_files_with_other_catalogs() {
     maintain_in(Lake::Sqlite, None);
     maintain_in(Lake::Postgres, None);

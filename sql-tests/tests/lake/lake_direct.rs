@@ -11,9 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::{Kind, Session, SetOnDrop, Tools, Value, compare};
+use maniac_sql_tests::{Kind, Session, SetOnDrop, Tools, Value, compare, number};
 
-const STEPS: u64 = 150;
+fn steps() -> u64 {
+    number("MANIAC_STEPS", 40)
+}
 
 fn host(tools: &Tools, directory: &std::path::Path) -> Session {
     let mut session = Session::new(Kind::Duckdb, tools, directory);
@@ -104,7 +106,8 @@ fn catalogs_say_the_same_with_and_without_ducklake() {
     let few = ["v".to_string()];
     let mut direct = 0;
     let mut history = BTreeMap::new();
-    for step in 0..STEPS {
+    let steps = steps();
+    for step in 0..steps {
         let statement = match dice.below(26) {
             0 => "UPDATE t SET n = n + 1 WHERE id % 7 = 3".to_string(),
             1 => "DELETE FROM t WHERE id % 11 = 5".to_string(),
@@ -121,7 +124,7 @@ fn catalogs_say_the_same_with_and_without_ducklake() {
                 insert(&mut dice, "t", &columns, 1)
             }
             // After others the mirror leaves everything to DuckLake for a while.
-            6 if step > STEPS / 2 => {
+            6 if step > steps / 2 => {
                 for lake in ["direct", "plain"] {
                     duckdb.run(&format!("INSERT INTO {lake}.main.foreign_one VALUES ({step})")).unwrap();
                 }
@@ -150,14 +153,14 @@ fn catalogs_say_the_same_with_and_without_ducklake() {
             .run("SELECT maniac_head(), count(*), ifnull(sum(id), 0), (SELECT count(*) FROM pragma_table_info('t')) FROM t")
             .unwrap();
         history.insert(text(&counts[0][0]), counts[0][1..].to_vec());
-        if step % 10 == 0 || step + 1 == STEPS {
+        if step % 10 == 0 || step + 1 == steps {
             for lake in ["direct", "plain"] {
                 let schema = format!("{lake}.{lake}");
                 compare::all(&mut writer, &mut duckdb, &schema).unwrap_or_else(|error| panic!("step {step}: {error}"));
             }
         }
     }
-    assert!(direct > STEPS / 5, "{direct} of {STEPS} steps went past DuckLake");
+    assert!(direct > steps / 5, "{direct} of {steps} steps went past DuckLake");
 
     duckdb.exit().unwrap();
     let mut duckdb = host(&tools, directory.path());
@@ -213,7 +216,7 @@ fn travel(duckdb: &mut Session, history: &BTreeMap<String, Vec<Value>>) {
         assert_eq!(duckdb.run(&then).unwrap()[0], *counts, "snapshot {snapshot:?}");
         looked_at += 1;
     }
-    assert!(looked_at >= STEPS, "{looked_at} snapshots of {STEPS} steps");
+    assert!(looked_at >= steps(), "{looked_at} snapshots of {} steps", steps());
 }
 
 #[test]

@@ -3,12 +3,12 @@
 //!
 //! `make setup` puts the versions under `.venv/hosts/`.
 
-use maniac_sql_tests::python::{Host, LAKE, VERSIONS, WITH_DUCKLAKE, prints};
+use maniac_sql_tests::python::{Host, LAKE, VERSIONS, WITH_DUCKLAKE, prints, sampled_versions};
 
 #[test]
 fn a_closed_file_can_be_opened_again_at_once() {
     let mut host = Host::streaming();
-    for version in VERSIONS {
+    for version in sampled_versions() {
         // Around the moment in which the extension releases its connections, too.
         let script = format!(
             "
@@ -51,7 +51,7 @@ print(con.execute('SELECT count(*) FROM shop.t').fetchone()[0], con.execute('SEL
         );
         prints(&host.python(WITH_DUCKLAKE, &script), "1000 1000");
     }
-    for version in VERSIONS {
+    for version in sampled_versions() {
         let script = format!(
             "
 con = connect('{version}.db')
@@ -121,7 +121,7 @@ write('DELETE FROM t WHERE id > 1')
 con.execute(\"CALL maniac_wait('shop')\")
 print(con.execute('SELECT count(*) FROM shop.t').fetchall())
 ";
-    for version in VERSIONS {
+    for version in sampled_versions() {
         prints(&host.python(version, script), "[('shop', 'Streaming')]\n[(1,)]");
     }
 }
@@ -137,7 +137,7 @@ print(one.execute('SELECT mirror FROM maniac_status()').fetchall(), two.execute(
 one.close()
 print(two.execute(\"CALL maniac_wait('other')\").fetchone()[1], two.execute('SELECT count(*) FROM other.t').fetchone())
 ";
-    for version in VERSIONS {
+    for version in sampled_versions() {
         prints(&host.python(version, script), "[('shop',)] [('other',)]\nStreaming (1000,)");
         std::fs::remove_file(host.directory.path().join("one.db")).unwrap();
     }
@@ -162,7 +162,7 @@ for round in range(50):
     assert con.execute('SELECT count(*) FROM maniac_status()').fetchone() == (0,)
 print('done')
 ";
-    for version in VERSIONS {
+    for version in sampled_versions() {
         prints(&host.python(version, script), "done");
     }
     host.writer.receive().unwrap();
@@ -199,7 +199,7 @@ print(other.execute(\"SELECT count(*) FROM duckdb_schemas() WHERE schema_name = 
 print(other.execute(\"CALL maniac_attach('shop.maniac')\").fetchall()[0][1])
 ";
     let expected = format!("('shop', 'Detached', 0)\nTrue\n(0,)\n{rows}");
-    for version in VERSIONS {
+    for version in sampled_versions() {
         prints(&host.python(version, script), &expected);
     }
 }

@@ -43,6 +43,7 @@ fn local_rows_stay_in_their_clone() {
 }
 
 #[test]
+#[ignore = "it repeats a test in another configuration; `make torture` runs it"]
 fn random_devices_converge() {
     run_cases("clones.py", &["simulation"]);
 }

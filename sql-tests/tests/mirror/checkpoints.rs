@@ -1,7 +1,7 @@
 //! DuckDB's write-ahead log doesn't grow without end beside readers that never leave a gap, and a
 //! reader that never ends doesn't stop a mirror.
 
-use maniac_sql_tests::python::{Host, VERSIONS, WITH_DUCKLAKE, prints};
+use maniac_sql_tests::python::{Host, WITH_DUCKLAKE, prints, sampled_versions};
 
 /// Two mirrors, a writer that doesn't rest, and the size of a log.
 const BUSY: &str = "
@@ -49,9 +49,9 @@ def finish():
 /// Runs a script beside those mirrors: native ones in each version, and those in a lake.
 fn everywhere(script: &str) {
     let host = Host::new();
-    let native = VERSIONS.map(|version| (version, format!("database, catalog = '{version}.db', None")));
+    let native = sampled_versions().map(|version| (version, format!("database, catalog = '{version}.db', None")));
     let lake = (WITH_DUCKLAKE, "database, catalog = 'olap.db', 'catalog.db'".to_string());
-    for (version, files) in native.into_iter().chain([lake]) {
+    for (version, files) in native.chain([lake]) {
         prints(&host.python(version, &format!("{files}{BUSY}{script}finish()")), "True 0");
     }
 }

@@ -80,7 +80,7 @@ fn run(seed: u64, steps: u64) {
 
 #[test]
 fn a_batch_records_the_versions_of_all_its_commits() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 40));
+    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 16));
     for seed in first..first + cases {
         println!("history_batches: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps}");
         run(seed, steps);

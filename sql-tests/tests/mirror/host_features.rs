@@ -1,6 +1,6 @@
 //! Mirrors beside the transactions and triggers of their host.
 
-use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases_with};
+use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases_with, sampled_versions};
 use maniac_sql_tests::tools::workspace_root;
 
 #[test]
@@ -41,7 +41,7 @@ print(con.execute("FROM totals").fetchall())
 
 #[test]
 fn secondary_indexes_serve_lookups_beside_old_readers_and_after_crashes() {
-    for version in VERSIONS {
+    for version in sampled_versions() {
         let host = workspace_root().join(".venv/hosts").join(version);
         run_cases_with(
             "indexes.py",

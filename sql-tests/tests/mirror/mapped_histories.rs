@@ -355,7 +355,7 @@ fn integer(rows: &[Vec<Value>]) -> i64 {
 
 #[test]
 fn a_mapped_table_is_its_query_over_sqlite_at_each_version() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 20));
+    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 10));
     println!("mapped_histories: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let mut compared = [0; 3];
     for seed in first..first + cases {

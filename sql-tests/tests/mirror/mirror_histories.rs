@@ -540,7 +540,7 @@ fn integer(value: &Value) -> i64 {
 
 #[test]
 fn a_mirror_at_a_version_is_sqlite_at_that_version() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 25));
+    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 12));
     println!("mirror_histories: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let (mut statements, mut compared, mut merged) = (0, 0, 0);
     for seed in first..first + cases {

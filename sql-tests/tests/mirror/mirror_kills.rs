@@ -205,7 +205,7 @@ fn a_native_mirror_is_killed_in_batches_of_schema_changes() {
 
 #[test]
 fn a_mirror_in_a_lake_is_killed_in_batches_of_schema_changes() {
-    change_schema_and_kill("lake_schema_kills", "lake.shop", true, 800, rounds(3));
+    change_schema_and_kill("lake_schema_kills", "lake.shop", true, 800, rounds(2));
 }
 
 /// Changes of very many rows, which leave none.
@@ -303,6 +303,7 @@ fn a_native_mirror_is_killed_in_large_transactions() {
 }
 
 #[test]
+#[ignore = "it repeats a test in another configuration; `make torture` runs it"]
 fn a_mirror_in_a_lake_is_killed_in_large_transactions() {
     change_much_and_kill("lake_large_kills", "lake.shop", true, rounds(1));
 }

@@ -3,9 +3,7 @@
 //! repaired, renamed or caught up with.
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::{Kind, Session, Tools};
-
-const ROUNDS: u64 = 25;
+use maniac_sql_tests::{Kind, Session, Tools, number};
 
 /// Tables with each form of key, the same columns otherwise: the name, its definition and its key
 /// as JSON.
@@ -36,7 +34,7 @@ fn a_mirror_and_its_rejects_have_what_the_source_has() {
                   CALL maniac_attach('shop.maniac', lake := 'lake', schema := 'laked', on_mismatch := 'null');";
     duckdb.run(&format!("{lake} {attach}")).unwrap();
 
-    for round in 0..ROUNDS {
+    for round in 0..number("MANIAC_ROUNDS", 10) {
         let away = dice.below(4) == 0;
         if away {
             duckdb.run("CALL maniac_detach('shop'); CALL maniac_detach('laked');").unwrap();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use maniac_sql_tests::bucket::Bucket;
 use maniac_sql_tests::cluster::{Node, STEADY, cluster_of, pauses, unite};
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::{Expect, Session, Tools};
+use maniac_sql_tests::{Expect, Session, Tools, sample};
 
 const WAIT: &str = "SELECT maniac_wait_remote()";
 /// Bytes that no round changes but for a few rows, and bytes that each one changes. Neither can be
@@ -117,7 +117,7 @@ fn leaders_send_only_what_has_changed(key: &'static str, settings: &str) {
     let mut cluster = Cluster::new(key, settings);
     let mut reader = cluster.open(&cluster.machine.url, "&mode=ro");
     let mut views = vec![String::new()];
-    for round in 0..5 {
+    for round in sample(2, 0..5) {
         if round != 2 {
             cluster.hand_over();
         }

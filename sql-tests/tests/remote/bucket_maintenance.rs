@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use maniac_sql_tests::bucket::Bucket;
+use maniac_sql_tests::dice::strided;
 use maniac_sql_tests::faulty::REPEATED_SECRET as SECRET;
 use maniac_sql_tests::{Expect, Kind, Session, Tools};
 
@@ -171,7 +172,7 @@ fn credentials_come_from_variables_too() {
 
 #[test]
 fn removing_continues_after_a_kill() {
-    for piece in 1.. {
+    for piece in strided(4, 0) {
         let bucket = Bucket::new(&format!("removing-{piece}"));
         let mut writer = with_garbage(&bucket);
         bucket.proxy.kill_at(piece, writer.process_id().unwrap());
@@ -182,7 +183,7 @@ fn removing_continues_after_a_kill() {
         assert!(!has_first_log(&mut writer), "piece {piece}");
         assert_eq!(bucket.restore("again.maniac", "").text(ROWS), writer.text(ROWS), "piece {piece}");
         if !was_killed {
-            assert!(piece > 1, "no removal was killed");
+            assert_ne!(Some(piece), strided(4, 0).next(), "no removal was killed");
             break;
         }
     }

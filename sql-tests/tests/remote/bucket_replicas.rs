@@ -33,7 +33,7 @@ const SHOWN: &str = "SELECT count(*), sum(id * amount), hex(substr(max(note), 1,
 
 #[test]
 fn replicas_follow_the_writer() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 2), number("MANIAC_STEPS", 40));
+    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 40));
     let tools = Tools::find();
     let (server, bucket) = lakes::s3().unwrap();
     for seed in first..first + cases {

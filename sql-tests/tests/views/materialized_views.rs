@@ -15,7 +15,7 @@ use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::python::{Host, VERSIONS, WITH_DUCKLAKE, prints};
 use maniac_sql_tests::view_queries::composed::composed;
 use maniac_sql_tests::view_queries::{Fill, Relation, TABLES, changes, tables};
-use maniac_sql_tests::{Kind, Session, Tools, Value, number};
+use maniac_sql_tests::{Kind, Session, Tools, Value, number, sample};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 /// Forces recomputations, which small tables would never cause.
@@ -166,7 +166,7 @@ fn run(seed: u64, steps: u64) {
 
 #[test]
 fn views_match_their_queries() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 2), number("MANIAC_STEPS", 12));
+    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 2), number("MANIAC_STEPS", 5));
     println!("materialized_views: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     for seed in first..first + cases {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run(seed, steps))) {
@@ -230,7 +230,7 @@ fn compare_state(version: &str, target: &str, commits: u64, views: &[&str]) {
 
 #[test]
 fn state_in_memory_is_bounded() {
-    for view in ["joined", "totals", "extremes", "medians", "balances", "latest", "newest", "ranks"] {
+    for view in sample(3, ["joined", "totals", "balances", "extremes", "medians", "latest", "newest", "ranks"]) {
         compare_state(WITH_DUCKLAKE, "memory", number("MANIAC_COMMITS", 45), &[view]);
     }
 }
@@ -252,6 +252,7 @@ fn a_lake_waits_while_the_default_order_is_descending() {
 }
 
 #[test]
+#[ignore = "it repeats a test in another configuration; `make torture` runs it"]
 fn composed_views_match_natively() {
     compare_in(WITH_DUCKLAKE, "LAKE = False", include_str!("../../hosts/composed_views.py"));
 }
@@ -271,14 +272,14 @@ fn steps_survive_the_life_of_a_mirror_in_the_newest_duckdb() {
 
 #[test]
 fn time_windows_follow_the_clock() {
-    for (version, lake) in [(WITH_DUCKLAKE, "False"), (WITH_DUCKLAKE, "True"), (VERSIONS[2], "False")] {
+    for (version, lake) in sample(1, [(WITH_DUCKLAKE, "False"), (WITH_DUCKLAKE, "True"), (VERSIONS[2], "False")]) {
         compare_in(version, &format!("LAKE = {lake}"), include_str!("../../hosts/view_clock.py"));
     }
 }
 
 #[test]
 fn wide_tables_equal_the_pivot_of_sqlite() {
-    for settings in ["LAKE = False", "LAKE = True"] {
+    for settings in sample(1, ["LAKE = False", "LAKE = True"]) {
         compare_in(WITH_DUCKLAKE, settings, include_str!("../../hosts/view_pivot.py"));
     }
 }

@@ -93,6 +93,7 @@ pub fn run(world: &World) {
         }
     }
     println!("{}: {:?}", world.name, matrix.counts);
+    assert!(pair.is_some() || !matrix.counts.is_empty(), "{}: the stride selects no pair", world.name);
     assert!(failures.is_empty(), "{}: {} failures\n{}", world.name, failures.len(), failures.join("\n"));
 }
 

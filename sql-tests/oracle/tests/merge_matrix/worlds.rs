@@ -23,11 +23,11 @@ const PLAIN: Table = Table {
 };
 
 fn of_table(name: &'static str, table: &Table) -> World {
-    World { name, base: table.base(), changes: table.changes(), foreign_keys: false, stride: 211 }
+    World { name, base: table.base(), changes: table.changes(), foreign_keys: false, stride: 631 }
 }
 
 pub fn rowid_table() -> World {
-    World { stride: 127, ..of_table("rowid_table", &PLAIN) }
+    World { stride: 211, ..of_table("rowid_table", &PLAIN) }
 }
 
 pub fn keyless_table() -> World {
@@ -194,7 +194,7 @@ fn of_documents(name: &'static str, module: &str) -> World {
         "CREATE VIRTUAL TABLE d USING {module}(title, body); CREATE TABLE log(what); {}",
         rows.collect::<String>()
     );
-    World { name, base, changes: documents(module), foreign_keys: false, stride: 17 }
+    World { name, base, changes: documents(module), foreign_keys: false, stride: 29 }
 }
 
 pub fn fts5_documents() -> World {
@@ -266,7 +266,7 @@ pub fn fts5_of_a_table() -> World {
         ),
     ];
     changes.extend(database());
-    World { name: "fts5_of_a_table", base, changes, foreign_keys: false, stride: 17 }
+    World { name: "fts5_of_a_table", base, changes, foreign_keys: false, stride: 29 }
 }
 
 pub fn fts5_contentless() -> World {
@@ -292,7 +292,7 @@ pub fn fts5_contentless() -> World {
         change("insert a row", "INSERT INTO t VALUES ('x:n{s}:{s}')"),
     ];
     changes.extend(database());
-    World { name: "fts5_contentless", base, changes, foreign_keys: false, stride: 17 }
+    World { name: "fts5_contentless", base, changes, foreign_keys: false, stride: 29 }
 }
 
 pub fn rtree() -> World {
@@ -323,5 +323,5 @@ pub fn rtree() -> World {
         change("create another", "CREATE VIRTUAL TABLE e USING rtree_i32(id, a, b); INSERT INTO e VALUES ({n}, 1, 2)"),
     ];
     changes.extend(database());
-    World { name: "rtree", base, changes, foreign_keys: false, stride: 17 }
+    World { name: "rtree", base, changes, foreign_keys: false, stride: 29 }
 }
