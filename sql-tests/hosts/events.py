@@ -375,7 +375,7 @@ class History:
             [f"CREATE TABLE {new}{choice(self.SHAPES)}"],
             [f"DROP TABLE {table}"],
             [f"ALTER TABLE {table} RENAME TO {new}"],
-            [f"ALTER TABLE {table} ADD {new} {choice(['', 'REAL', 'TEXT', 'BLOB'])} DEFAULT {choice(self.VALUES[:13])}"],
+            [f"ALTER TABLE {table} ADD {new} {self.added_column()}"],
             [f"ALTER TABLE {table} DROP {column}"],
             [f"ALTER TABLE {table} RENAME {column} TO {new}"],
             [f"ALTER TABLE {table} RENAME {a} TO {b}" for a, b in [(columns[0], new), (column, columns[0]), (new, column)]],
@@ -384,6 +384,11 @@ class History:
             [f"CREATE TABLE {new}{choice(self.SHAPES[:5])}", f"INSERT OR IGNORE INTO {new}(id, a, b) SELECT {three} FROM {table}",
              f"DROP TABLE {table}", f"ALTER TABLE {new} RENAME TO {table}"],
         ])
+
+    def added_column(self):
+        kind, default = self.random.choice(["", "REAL", "TEXT", "BLOB"]), self.random.choice(self.VALUES[:13])
+        # SQLite 3.40 is no oracle here: it reads 1 in older rows, and 3.54 reads 1.0 (docs/types.md).
+        return f"{kind} DEFAULT {'1.5' if kind in ('', 'BLOB') and default == '1.0' else default}"
 
     def transaction(self, db):
         db.execute("BEGIN")

@@ -112,6 +112,7 @@ fn defaults_of_added_columns_match_sqlite() {
         ("DEFAULT 0x10", Value::Integer(16)),
         ("DEFAULT +.5e1", Value::Real(5.0)),
         ("NUMERIC DEFAULT 2.0", Value::Integer(2)),
+        ("BLOB DEFAULT 1.0", Value::Real(1.0)),
         ("DEFAULT (CAST('12abc' AS INTEGER))", Value::Integer(12)),
         ("DEFAULT (CAST('1e3' AS INTEGER))", Value::Integer(1000)),
         ("DEFAULT (CAST((CAST(12 AS VARCHAR(10))) AS DECIMAL(5, 2)))", Value::Integer(12)),
