@@ -13,6 +13,9 @@ MUSL         := $(shell uname -m)-unknown-linux-musl
 MINUTES      := 30
 DENY         := cargo-deny
 DENY_VERSION := 0.20.2
+# ONLY also takes the paths of tests, which become parts of their names.
+test_name     = $(if $(filter sql-tests/tests/%,$1),$(subst /,::,$(1:sql-tests/tests/%=%)),$(1:sql-tests/slt/%=%))
+SELECTION     = $(foreach word,$(patsubst %.rs,%,$(patsubst %.slt,%,$(ONLY:%/=%))),$(call test_name,$(word)))
 
 export LIBRARY_PATH := $(if $(LIBRARY_PATH),$(LIBRARY_PATH):)$(CURDIR)/.venv/lib
 export PATH := $(CURDIR)/.venv/cargo/bin:$(PATH)
@@ -77,10 +80,10 @@ slt: setup-slt build ## run one .slt file: make slt FILE=merge/columns
 	@tools/test.sh slt '$(FILE)'
 
 test: setup-test build ## run the unit tests, the .slt files and a smoke test of each feature, without root; ONLY=lake selects some
-	@tools/test.sh test '$(ONLY)'
+	@tools/test.sh test '$(SELECTION)'
 
 test-hosts: setup build ## run the other tests, with servers and other languages; ONLY=lake selects from both tiers
-	@tools/test.sh test-hosts '$(ONLY)'
+	@tools/test.sh test-hosts '$(SELECTION)'
 
 test-dist: setup-test-dist dist manual ## install each package in an empty environment, and run the manual's examples
 	MANIAC_PACKAGES=dist/packages/$(TARGET) $(PYTHON) -m unittest discover -v -s tools -p test_packages.py
@@ -144,7 +147,7 @@ bench-full: ## every benchmark in full, for hours: bench/RESULTS.md, which is ke
 
 torture: setup build ## run the sweeps in full, with new seeds, for MINUTES=30; ONLY=lake or SUITES='a b' selects some
 	@$(PYTHON) tools/torture.py --minutes '$(MINUTES)' $(if $(JOBS),--jobs '$(JOBS)') \
-	    $(if $(SEED),--seed '$(SEED)') $(if $(SCALE),--scale '$(SCALE)') --only '$(ONLY)' $(SUITES)
+	    $(if $(SEED),--seed '$(SEED)') $(if $(SCALE),--scale '$(SCALE)') --only '$(SELECTION)' $(SUITES)
 
 soak: setup-soak build ## run a service beside real applications for an hour, and plot its resources
 	rm -rf $(BUILD)/soak && mkdir -p $(BUILD)/soak

@@ -41,7 +41,7 @@ cpu=$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -1)
 
 for what in ${*:-sqlite shapes speedtest1 follow large_file migrations clones undo events store writers delay hattrick cluster lake_cost iceberg scan analytics tenants keys tpc_views dashboard_views wide_tables routing pages memory monitoring}; do
     load=$(cut -d' ' -f1-2 /proc/loadavg) began=$(date +%s)
-    report=$("$bin" $(echo "$what" | tr = " "))
+    report=$("$bin" $(echo "$what" | tr '=' ' '))
     {
         echo "$report"
         echo

@@ -56,13 +56,15 @@ if [ "$(uname -s)" = Darwin ]; then
 fi
 [ -n "$only" ] || suites="$others $suites"
 
+# Prints the name of the crate in a folder, or fails if there is none.
+crate_in() { grep -qs '^\[package\]' "$root/$1/Cargo.toml" && sed -n 's/^name = "\(.*\)"/\1/p' "$root/$1/Cargo.toml" | head -1; }
+
 # Prints the filter for a word of ONLY in the current workspace, or nothing for a crate of another.
 word_filter() {
-    manifest=$root/$1/Cargo.toml
-    if ! grep -qs '^\[package\]' "$manifest"; then
+    if ! crate=$(crate_in "$1"); then
         echo "test(~$1)"
-    elif [ "$(cargo locate-project --workspace --manifest-path "$manifest")" = "$(cargo locate-project)" ]; then
-        echo "package(=$(sed -n 's/^name = "\(.*\)"/\1/p' "$manifest" | head -1))"
+    elif [ "$(cargo locate-project --workspace --manifest-path "$root/$1/Cargo.toml")" = "$(cargo locate-project)" ]; then
+        echo "package(=$crate)"
     fi
 }
 
@@ -117,6 +119,7 @@ echo "== summary"
 status=0
 for name in $suites; do
     if [ -e "$logs/$name.ok" ]; then verdict=ok; else verdict=FAILED status=1; fi
+    [ $verdict = FAILED ] || [ -z "$only" ] || grep -q 'Summary.*] [1-9]' "$logs/$name.log" || continue
     printf '%-7s %-9s %s\n' $verdict "$name" "$(result "$logs/$name.log")"
 done
 cat "$logs/skipped"
@@ -126,7 +129,7 @@ echo "make $tier compiled and ran its tests in $((seconds / 60)) min $((seconds 
 
 # A misspelled word must not pass because another word has selected tests.
 [ $status -ne 0 ] || for word in $only; do
-    grep -qs '^\[package\]' "$word/Cargo.toml" && [ -s "$logs/times" ] && continue
+    crate=$(crate_in "$word") && grep -q " ${crate}[ :]" "$logs/times" && continue
     cut -d' ' -f3 "$logs/times" | grep -qF -- "$word" && continue
     echo "No test ran for ONLY=$word. make test-hosts searches both tiers, and make torture the long runs." >&2
     status=1
