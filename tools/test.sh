@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.." || exit
 root=$PWD
 
 # The unit tests, the .slt files in the default configuration, which are named folder/file, and the
-# process tests that are named smoke_*.
+# other tests that are named smoke_*.
 FIRST_TIER='not kind(test) | test(/^[^\/]+\/[^\/]+$/) | test(/(^|::)smoke_/)'
 
 # A test takes two of these slots, or one if it mostly waits for servers (.config/nextest.toml).
@@ -92,7 +92,7 @@ suite() (
     packages) .venv/bin/python -m unittest discover -q -s tools -p test_packages.py ;;
     workflows) .venv/hosts/actionlint/bin/actionlint .github/workflows/*.yml ;;
     doctests) cargo test --locked --workspace --doc && enter_clients && cargo test --locked --workspace --doc ;;
-    root) workspace --lib --test slt --test process ;;
+    root) workspace --lib --test '*' ;;
     clients) enter_clients && workspace --lib --bins --test tour ;;
     # The tests preload a library that they do not link.
     torture) cd sql-tests/torture && cargo build --locked -p maniac-faults && workspace ;;

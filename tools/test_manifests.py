@@ -24,6 +24,11 @@ class Manifests(unittest.TestCase):
                 declared = re.findall(r"^(?:pub )?mod (\w+);", folder.read_text(), re.MULTILINE)
                 self.assertEqual({path.stem for path in folder.parent.glob("*.rs")} - {"mod"}, set(declared), f"declare each file in {folder}")
 
+    def test_no_smoke_test_is_where_make_test_does_not_compile_it(self):
+        files = [path for crate in ("oracle", "torture") for path in ROOT.glob(f"sql-tests/{crate}/tests/**/*.rs")]
+        self.assertIn(ROOT / "sql-tests/oracle/tests/random.rs", files)
+        self.assertEqual([path for path in files if "fn smoke_" in path.read_text()], [])
+
     def test_the_clients_have_the_version_of_the_extensions(self):
         versions = [re.findall(r'^version = "(.*)"', (ROOT / name).read_text(), re.MULTILINE) for name in ("Cargo.toml", "clients/Cargo.toml")]
         self.assertEqual(versions[0], versions[1])

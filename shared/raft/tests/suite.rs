@@ -91,6 +91,6 @@ impl StoreBuilder<Config, LogStore<TokioRuntime>, AppendingMachine, tempfile::Te
 }
 
 #[test]
-fn passes_the_suite_of_openraft() {
+fn smoke_passes_the_suite_of_openraft() {
     Config::run(async { Suite::test_all(InDirectories).await.unwrap() });
 }

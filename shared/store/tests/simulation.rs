@@ -310,7 +310,7 @@ fn case(seed: u64) -> u64 {
 }
 
 #[test]
-fn acknowledged_commits_survive() {
+fn smoke_acknowledged_commits_survive() {
     let calls: u64 = each_seed_with_faults("simulation", 100, case).iter().sum();
     println!("simulation: {calls} calls of the machine");
 }
