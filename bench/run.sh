@@ -45,7 +45,7 @@ for what in ${*:-sqlite shapes speedtest1 follow large_file migrations clones un
     {
         echo "$report"
         echo
-        echo "Command: \`${MANIAC_BENCH_SCALE:+MANIAC_BENCH_SCALE=$MANIAC_BENCH_SCALE }bench/run.sh $what\`; commit $(git rev-parse --short HEAD 2>/dev/null || echo unknown)," \
+        echo "Command: \`${MANIAC_BENCH_SCALE:+MANIAC_BENCH_SCALE=$MANIAC_BENCH_SCALE }bench/run.sh $([ -n "$build" ] || echo "--no-build ")$what\`; commit $(git rev-parse --short HEAD 2>/dev/null || echo unknown)," \
             "$(date -u +%Y-%m-%d)."
         echo "$(nproc) cores (${cpu:-unknown}), Linux $(uname -r)," \
             "SQLite $(sqlite3 --version | cut -d' ' -f1), DuckDB $(.venv/tools/duckdb --version | cut -d' ' -f1)."
