@@ -268,6 +268,9 @@ def main():
     names = arguments.suites + [name for word in arguments.only.split() for name in matching(word)]
     if arguments.only and not names:
         parser.error(f"ONLY='{arguments.only}' selects no suite; the suites are {' '.join(SUITES)}")
+    for word in arguments.only.split():
+        if not matching(word):
+            print(f"torture: ONLY={word} selects no suite", file=sys.stderr)
     suites = {name: SUITES[name] for name in names or SUITES}
 
     LOGS.mkdir(parents=True, exist_ok=True)

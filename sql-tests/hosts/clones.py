@@ -248,6 +248,8 @@ def simulate(rng):
             clock = {"FAKETIME": rng.choice(["-400d", "+400d", "-1h"]), "DONT_FAKE_MONOTONIC": "1"}
             if "MANIAC_WRONG_CLOCKS" in os.environ:
                 clock["LD_PRELOAD"] = next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
+                wrong, right = (int(subprocess.check_output(["date", "+%s"], env=env)) for env in (clock, {}))
+                assert abs(wrong - right) > 1800, "libfaketime did not change the clock"
             for command in ["pull", "--on-conflict", winner, "--merge-schemas"], ["push"]:
                 subprocess.run([MANIAC, *command, f"{name}.maniac"], env=clock, check=True, stdout=subprocess.DEVNULL)
         else:

@@ -145,7 +145,8 @@ def small_history():
 
 def killed_at_each_step():
     subprocess.run(["cc", "-shared", "-fPIC", "-o", "kill.so", ROOT / "sql-tests/hosts/kill_at.c", "-ldl"], check=True)
-    for step in itertools.count(1, int(os.environ.get("MANIAC_STRIDE", 5))):
+    stride = int(os.environ.get("MANIAC_STRIDE", 5))
+    for step in itertools.count(stride, stride):
         first = small_history()
         expected, killer = history(first), {"LD_PRELOAD": "./kill.so", "KILL_AT": str(step)}
         code = subprocess.run([MANIAC, "erase", STORE, "--before", str(first), "--yes"], env=os.environ | killer, capture_output=True).returncode
@@ -159,7 +160,7 @@ def killed_at_each_step():
         assert code == -9
         for directory in (STORE, "bucket"):
             shutil.rmtree(directory)
-    assert step > 15
+    assert step - stride >= 15, "the erasure was not killed at its later steps"
 
 
 def holders_are_named():
