@@ -20,23 +20,27 @@ pub enum ChangeKind {
     TransferLeader,
 }
 
-pub struct Config {
-    pub id: u64,
-}
+pub struct Config;
 
 impl Config {
+    pub fn check_files(&self) -> Result<()> {
+        refuse("running a node")
+    }
+
     pub fn parse(_: &str) -> Result<Config> {
         refuse("running a node")
     }
 }
 
-pub struct Location {
-    pub branch: Option<String>,
-}
+pub struct Location;
 
 impl Location {
     pub fn parse(text: &str) -> Result<Option<Location>> {
-        if text.starts_with("maniac://") { refuse("a maniac:// URL") } else { Ok(None) }
+        if maniac_base::SourceKind::of(text) == maniac_base::SourceKind::Cluster {
+            refuse("a maniac:// URL")
+        } else {
+            Ok(None)
+        }
     }
 }
 
@@ -48,6 +52,8 @@ pub struct MemberState {
     pub term: u64,
     pub version: Option<u64>,
     pub silent_ms: Option<u64>,
+    pub problem: Option<String>,
+    pub certificate_expiry: Option<u64>,
 }
 
 pub fn is_node(store: &Store) -> bool {
@@ -66,17 +72,19 @@ pub fn nodes(store: &Store) -> Result<Vec<MemberState>> {
     check_supported(store).map(|()| Vec::new())
 }
 
-pub use start as create;
-
-pub fn start(_: &Store, _: &Config) -> Result<()> {
+pub fn create(_: &Store, _: &Config) -> Result<u64> {
     refuse("running a node")
 }
 
-pub fn prepare_to_join(_: &Store, _: &Config) -> Result<Option<Arc<Store>>> {
-    refuse("joining a cluster")
+pub fn start(_: &Store, _: &Config, _: &dyn Fn() -> bool) -> Result<u64> {
+    refuse("running a node")
 }
 
-pub fn stop(_: &Store) -> Result<bool> {
+pub fn is_started(_: &Store) -> bool {
+    false
+}
+
+pub fn stop(_: &Store, _: bool) -> Result<bool> {
     refuse("stopping a node")
 }
 
@@ -84,6 +92,6 @@ pub fn change(_: &Store, _: (ChangeKind, u64, &str), _: &dyn Fn() -> bool) -> Re
     refuse("changing a cluster")
 }
 
-pub fn open_read_replica(_: &Location, _: &KeyChoice) -> Result<Arc<Store>> {
+pub fn open_read_replica(_: &Location, _: &KeyChoice, _: bool) -> Result<Arc<Store>> {
     refuse("a read replica")
 }

@@ -4,12 +4,8 @@
 //!   commit ── runs here? ──> Member ───────────────────────────────> leader
 //!                 └─ else ─> Peer ──Unix socket──> Member there ───> leader
 //! ```
-//!
-//! A process that has committed through another one becomes a standby: it takes over the node when
-//! the other process exits.
 
-use std::io;
-use std::sync::{Arc, Weak, mpsc};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Term, Version};
@@ -17,23 +13,18 @@ use maniac_log::{Durability, EntryCopy, TruncationCount};
 use maniac_store::{Acknowledged, BaseState, Cluster, Lease, OnWritten, Store, StoreError};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
-use crate::config::{cluster_error, misconfigured};
-use crate::leader::lease::LeaseGrant;
-use crate::member::{ShouldContinue, running, take_over};
-use crate::node_file::NodeFile;
+use crate::admin::{ShouldContinue, await_change};
+use crate::config::cluster_error;
+use crate::member::{failure, running};
+use crate::node_file::{NodeFile, check_in_place};
 use crate::progress::{Progress, ProgressSender};
 use crate::runtime::{BackgroundRuntime, wait};
 use crate::transport::{ChangeKind, ChangeRequest, CommitError, MemberState, Peer, Stage, transfer_time, unavailable};
 
-/// How often a standby tries to take over the node while it cannot connect to it.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// The minimum time that a new lease holder waits for the previous holder's entries to arrive.
-const MIN_CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// Routes this process's commits through Raft whenever the store is a cluster node.
 pub fn attach(store: &Store) {
@@ -44,16 +35,24 @@ pub fn attach(store: &Store) {
 /// the node.
 ///
 /// # Errors
-/// `Cluster` if the process that runs the node does not respond in time.
+/// `Cluster` if the process that runs the node does not respond in time, if the node waits for its
+/// cluster, or if it has failed or was refused.
 pub fn nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
     if let Some(member) = running(store) {
         return Ok(member.nodes());
     }
+    if let Some(reason) = failure(store) {
+        return Err(cluster_error(format!("the node has failed, and keeps restarting: {reason}")));
+    }
+    NodeFile::check_startable(store)?;
     let Ok(NodeFile { socket, config, .. }) = NodeFile::current(store) else { return Ok(Vec::new()) };
     let (runtime, id) = (BackgroundRuntime::start(1).map_err(cluster_error)?, store.id());
     let ask = async move {
-        let Ok(peer) = Peer::on_socket(&socket, id, config.id).await else { return Ok(Vec::new()) };
-        peer.nodes(config.timeout()).await
+        match Peer::on_socket(&socket, id, config.id).await {
+            Ok(peer) => peer.nodes(config.timeout()).await,
+            Err(status) if status.code() == Code::PermissionDenied => Err(status),
+            Err(_) => Ok(Vec::new()),
+        }
     };
     wait(runtime.handle(), ask)?
         .map_err(|status| cluster_error(format!("the process that runs the node: {}", status.message())))
@@ -61,14 +60,14 @@ pub fn nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
 
 /// Returns true if the store is a node of a cluster, whether or not a process runs it.
 pub fn is_node(store: &Store) -> bool {
-    store.is_replica() && NodeFile::id(store).is_some()
+    store.is_replica() && (NodeFile::id(store).is_some() || store.log().replica().is_joining())
 }
 
 /// Changes the cluster's membership or leader, through the process that runs the store's node.
 /// `address` is that of a node to add.
 ///
 /// # Errors
-/// `BadNode` if the change is invalid. `Cluster` if no process runs the node, the node is not the
+/// `BadNode` if the change is invalid. `Cluster` if no process runs the node, there is no
 /// leader, or the change fails. After a cancellation or a timeout, it may still take effect.
 pub fn change(
     store: &Store,
@@ -77,29 +76,19 @@ pub fn change(
 ) -> Result<(), StoreError> {
     let change = ChangeRequest { kind: kind.into(), node, address: address.to_owned() };
     if let Some(member) = running(store) {
-        return member.apply(&change, should_continue);
+        return member.admin.submit(&change, should_continue);
     }
     let stopped = || cluster_error(format!("no process runs {} as a node of a cluster", store.path().display()));
     let NodeFile { socket, config, .. } = NodeFile::current(store).map_err(|_| stopped())?;
     let (runtime, id) = (BackgroundRuntime::start(1).map_err(cluster_error)?, store.id());
     let peer = wait(runtime.handle(), async move { Peer::on_socket(&socket, id, config.id).await })?;
-    let (peer, (sender, outcome)) = (peer.map_err(|_| stopped())?, mpsc::channel());
-    drop(runtime.handle().spawn(async move { sender.send(peer.change(change).await) }));
-    while should_continue() {
-        match outcome.recv_timeout(POLL_INTERVAL) {
-            Err(mpsc::RecvTimeoutError::Timeout) => {}
-            Err(mpsc::RecvTimeoutError::Disconnected) => break,
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(status)) if status.code() == Code::InvalidArgument => return Err(misconfigured(status.message())),
-            Ok(Err(status)) => return Err(cluster_error(status.message())),
-        }
-    }
-    Err(cluster_error("the wait was interrupted, and the change may still take effect: see maniac_cluster"))
+    let peer = peer.map_err(|_| stopped())?;
+    await_change(runtime.handle(), should_continue, async move { peer.change(change).await })
 }
 
 #[derive(Default)]
 struct Client {
-    standby: Mutex<Option<Standby>>,
+    socket: Mutex<Socket>,
     /// Everything committed before this time is known to be visible locally.
     fresh_as_of: Mutex<Option<Instant>>,
 }
@@ -109,12 +98,11 @@ fn timeout(store: &Store) -> Duration {
     running(store).map_or_else(|| NodeFile::timeout(store), |member| member.timeout())
 }
 
-/// A connection to the process that runs the node, or the reason why there is none.
-type NodeConnection = Result<Peer, String>;
-
-struct Standby {
-    runtime: BackgroundRuntime,
-    connection: watch::Receiver<NodeConnection>,
+#[derive(Default)]
+struct Socket {
+    runtime: Option<BackgroundRuntime>,
+    /// The connection to the process that runs the node, and a task that ends with it.
+    connection: Option<(Peer, JoinHandle<()>)>,
 }
 
 impl Cluster for Client {
@@ -186,18 +174,18 @@ impl Cluster for Client {
         waited: Duration,
     ) -> Result<Option<Lease>, StoreError> {
         let started = Instant::now();
-        let granted = loop {
+        loop {
             let granted = match running(store) {
                 Some(member) => member.lease(branch, busy_timeout),
                 None => self.lease_over_socket(store, branch, busy_timeout),
             };
             let status = match granted {
-                Ok(granted) => break granted,
+                Ok(granted) => return Ok(granted),
                 Err(status) => status,
             };
             tracing::debug!(%branch, error = status.message(), "cannot acquire the write lease");
             if running(store).is_none() {
-                NodeFile::current(store)?;
+                check_in_place(store).and_then(|()| NodeFile::current(store))?;
             }
             // Wait for a leader. Without leases, writers on several nodes would all start from the
             // same version after an election and conflict.
@@ -207,12 +195,11 @@ impl Cluster for Client {
                 _ if !left.is_zero() => std::thread::sleep(left.min(RETRY_DELAY)),
                 CommitError { reason, .. } => return Err(StoreError::NoLeader { reason }),
             }
-        };
-        let Some(LeaseGrant { lease, written }) = granted else { return Ok(None) };
-        // Wait for the previous holder's entry. If it arrives too late, the commit conflicts.
-        let busy_timeout = busy_timeout.min(timeout(store)).max(MIN_CATCH_UP_WAIT);
-        store.wait_until(Some(busy_timeout), || store.last_written() >= written)?;
-        Ok(Some(lease))
+        }
+    }
+
+    fn runs_node(&self, store: &Store) -> bool {
+        running(store).is_some()
     }
 
     fn leads(&self, store: &Store) -> bool {
@@ -255,14 +242,6 @@ impl Cluster for Client {
             }
         }
     }
-
-    fn stand_by(&self, store: &Arc<Store>) -> Result<(), StoreError> {
-        if running(store).is_none() {
-            NodeFile::current(store)?;
-            self.standby(store).map_err(cluster_error)?;
-        }
-        Ok(())
-    }
 }
 
 impl Client {
@@ -275,18 +254,9 @@ impl Client {
         within: Duration,
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, CommitError> {
-        let (runtime, mut connection) = self.standby(store).map_err(CommitError::rejected)?;
+        let (runtime, peer) = self.connect(store).map_err(CommitError::rejected)?;
         let entry = entry.clone();
         let commit = |reporter: ProgressSender| async move {
-            let deadline = Instant::now() + within;
-            let has_ended = tokio::time::timeout(within, connection.wait_for(Result::is_ok))
-                .await
-                .is_ok_and(|connection| connection.is_err());
-            if has_ended {
-                return Err(CommitError::rejected("this process has just taken over the node"));
-            }
-            let peer = connection.borrow().clone().map_err(CommitError::rejected)?;
-            let within = deadline.saturating_duration_since(Instant::now());
             let notify = |stage, version| {
                 if stage == Stage::Acknowledged { reporter.acknowledged(version) } else { reporter.written(version) }
             };
@@ -304,20 +274,9 @@ impl Client {
         store: &Arc<Store>,
         branch: BranchId,
         busy_timeout: Duration,
-    ) -> Result<Option<LeaseGrant>, Status> {
-        let (runtime, mut connection) = self.standby(store).map_err(unavailable)?;
-        let ask = async move {
-            // On the first call, the standby task has not connected yet.
-            drop(
-                tokio::time::timeout(
-                    busy_timeout.clamp(POLL_INTERVAL, MIN_CATCH_UP_WAIT),
-                    connection.wait_for(Result::is_ok),
-                )
-                .await,
-            );
-            let peer = connection.borrow().clone().map_err(Status::unavailable)?;
-            peer.lease(branch, None, busy_timeout).await
-        };
+    ) -> Result<Option<Lease>, Status> {
+        let (runtime, peer) = self.connect(store).map_err(unavailable)?;
+        let ask = async move { Ok(peer.lease(branch, None, busy_timeout).await?.map(|grant| grant.lease)) };
         wait(&runtime, ask).map_err(unavailable)?
     }
 
@@ -326,56 +285,30 @@ impl Client {
         if let Some(member) = running(store) {
             return member.leader_head(within);
         }
-        let (runtime, connection) = self.standby(store).map_err(cluster_error)?;
-        let peer = connection.borrow().clone().map_err(cluster_error)?;
+        let (runtime, peer) = self.connect(store)?;
         let response = wait(&runtime, async move { peer.leader_head(true, within).await })?;
         response.map(|head| Version(head.version)).map_err(|status| cluster_error(status.message()))
     }
 
-    fn standby(&self, store: &Arc<Store>) -> io::Result<(Handle, watch::Receiver<NodeConnection>)> {
-        let mut standby = self.standby.lock();
-        // The standby task ends, closing the channel, when this process takes over the node.
-        let is_running = |standby: &&Standby| standby.connection.has_changed().is_ok();
-        if let Some(Standby { runtime, connection }) = standby.as_ref().filter(is_running) {
-            return Ok((runtime.handle().clone(), connection.clone()));
-        }
-        let (sender, connection) = watch::channel(Err("no process runs this node".into()));
-        let runtime = BackgroundRuntime::start(1)?;
-        let handle = runtime.handle().clone();
-        drop(handle.spawn(stand_by(Arc::downgrade(store), sender)));
-        *standby = Some(Standby { runtime, connection: connection.clone() });
-        Ok((handle, connection))
-    }
-}
-
-/// Stays connected to the process that runs the node, until this process takes over or closes the
-/// store.
-async fn stand_by(store: Weak<Store>, connection: watch::Sender<NodeConnection>) {
-    loop {
-        let store = store.clone();
-        let try_take_over = move || {
-            let store = store.upgrade()?;
-            let settings = if running(&store).is_some() { Ok(None) } else { take_over(&store) };
-            settings.map(|settings| Some((settings?, store.id()))).transpose()
+    /// Returns a connection to the process that runs the node. After an error, nothing was sent.
+    fn connect(&self, store: &Store) -> Result<(Handle, Peer), StoreError> {
+        let Socket { runtime, connection } = &mut *self.socket.lock();
+        let runtime = match runtime {
+            Some(runtime) => runtime.handle(),
+            None => runtime.insert(BackgroundRuntime::start(1).map_err(cluster_error)?).handle(),
         };
-        let connected = match spawn_blocking(try_take_over).await {
-            Ok(Some(Ok((NodeFile { socket, config, .. }, id)))) => Peer::on_socket(&socket, id, config.id).await,
-            Ok(Some(Err(error))) => Err(Status::unavailable(error.to_string())),
-            _ => return,
-        };
-        let sent = connection.send(connected.clone().map_err(|status| status.message().to_owned()));
-        match connected {
-            _ if sent.is_err() => return,
-            Ok(peer) => {
-                peer.wait_for_exit().await;
-                tracing::info!("standby lost its connection to the node");
-                // If all receivers are gone, the next iteration returns.
-                let _ = connection.send(Err("the process that ran this node has ended".into()));
-            }
-            Err(status) => {
-                tracing::debug!(error = status.message(), "standby cannot reach or take over the node");
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+        if let Some((peer, _)) = connection.as_ref().filter(|(_, task)| !task.is_finished()) {
+            return Ok((runtime.clone(), peer.clone()));
         }
+        check_in_place(store)?;
+        let (NodeFile { socket, config, .. }, id) = (NodeFile::current(store)?, store.id());
+        let peer = wait(runtime, async move { Peer::on_socket(&socket, id, config.id).await })?.map_err(|status| {
+            cluster_error(format!(
+                "no process runs this node ({}): start its service, or see its log",
+                status.message()
+            ))
+        })?;
+        *connection = Some((peer.clone(), runtime.spawn(peer.clone().wait_for_exit())));
+        Ok((runtime.clone(), peer))
     }
 }

@@ -1,15 +1,17 @@
 //! The configuration of a node, which the user gives as a JSON object.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::duration;
-use maniac_disk::Disk;
 use maniac_store::StoreError;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
-use crate::transport::tls::{Tls, read_tls};
+use crate::transport::tls::Tls;
 
 /// The default time that a commit waits for a quorum.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,32 +31,44 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The address that other nodes connect to. Defaults to `listen`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    advertise: Option<String>,
+    pub(crate) advertise: Option<String>,
     /// The address of any member of the cluster to join.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join: Option<String>,
+    /// The address of each member by its name. This replaces `id`, `advertise` and `join`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) members: BTreeMap<String, String>,
+    /// This node's name among the members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
+    /// The member that may have data when the cluster is founded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) seed: Option<String>,
+    /// The URL and options of the bucket that must be empty then. They may contain credentials.
+    #[serde(skip_serializing)]
+    pub(crate) bucket: Option<(String, String)>,
     /// PEM files: this node's certificate, its private key, and the cluster's CA certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
-    tls_cert: Option<PathBuf>,
+    pub(crate) tls_cert: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    tls_key: Option<PathBuf>,
+    pub(crate) tls_key: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    tls_ca: Option<PathBuf>,
+    pub(crate) tls_ca: Option<PathBuf>,
     /// How long a commit waits for a quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
-    timeout: Option<Millis>,
+    pub(crate) timeout: Option<Millis>,
     /// A follower starts an election after three to four times this long without a heartbeat.
     #[serde(skip_serializing_if = "Option::is_none")]
-    election_timeout: Option<Millis>,
+    pub(crate) election_timeout: Option<Millis>,
     /// The amount of log beyond the retention that the leader keeps for nodes that lag.
     #[serde(skip_serializing_if = "Option::is_none")]
-    catch_up_size: Option<Bytes>,
+    pub(crate) catch_up_size: Option<Bytes>,
 }
 
 /// A duration in milliseconds, written with a unit: `"5 seconds"`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-struct Millis(u64);
+pub(crate) struct Millis(u64);
 
 impl TryFrom<String> for Millis {
     type Error = String;
@@ -73,7 +87,7 @@ impl From<Millis> for String {
 /// A size in bytes, written with a decimal unit: `"500 MB"`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-struct Bytes(u64);
+pub(crate) struct Bytes(u64);
 
 impl TryFrom<String> for Bytes {
     type Error = String;
@@ -103,15 +117,53 @@ pub fn is_local(address: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
+/// Checks `members`, and derives the settings that it replaces. The id is chosen at the start.
+fn expand_members(settings: &mut Map<String, Value>) -> Result<(), String> {
+    let given = |names: &[&'static str]| names.iter().copied().find(|name| settings.contains_key(*name));
+    let Some(members) = settings.get("members") else {
+        return given(&["name", "seed"]).map_or(Ok(()), |name| Err(format!("`{name}` needs `members`")));
+    };
+    if let Some(name) = given(&["id", "join", "advertise"]) {
+        return Err(format!("`members` replaces `{name}`: remove that setting"));
+    }
+    let members = BTreeMap::<String, String>::deserialize(members)
+        .map_err(|error| format!("`members` must map names to addresses: {error}"))?;
+    let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
+    let mut seen = BTreeSet::new();
+    if let Some((name, address)) = members.iter().find(|(_, address)| port(address).is_none() || !seen.insert(*address))
+    {
+        return Err(format!("member {name} needs an address of its own, as host:port; got {address:?}"));
+    }
+    let address_of = |setting: &str| {
+        let address = settings.get(setting).and_then(|name| members.get(name.as_str()?));
+        address.ok_or_else(|| format!("`{setting}` must be one of the `members`: {:?}", members.keys()))
+    };
+    if settings.get("seed").is_some_and(|seed| !seed.is_null()) {
+        address_of("seed")?;
+    }
+    let address = address_of("name")?;
+    let listen = match is_local(address) {
+        true => address.replace("localhost", "127.0.0.1"),
+        false => {
+            format!("{}:{}", if address.starts_with('[') { "[::]" } else { "0.0.0.0" }, port(address).unwrap_or(0))
+        }
+    };
+    settings.entry("listen").or_insert(listen.into());
+    settings.extend([("id".into(), 0.into()), ("advertise".into(), address.clone().into())]);
+    Ok(())
+}
+
 impl Config {
     /// Parses and validates a JSON configuration.
     ///
     /// # Errors
     /// `BadNode` if an option is unknown or invalid, or a non-loopback address is used without TLS.
     pub fn parse(text: &str) -> Result<Config, StoreError> {
-        let mut config: Config = serde_json::from_str(text)
-            .map_err(|error| misconfigured(format!("a cluster can't start with {text}: {error}")))?;
-        // A standby process may have a different working directory.
+        let invalid = |error| misconfigured(format!("a cluster can't start with these settings: {error}"));
+        let mut settings = serde_json::from_str(text).map_err(invalid)?;
+        expand_members(&mut settings).map_err(misconfigured)?;
+        let mut config: Config = serde_json::from_value(settings.into()).map_err(invalid)?;
+        // The files are read again later, when the working directory may have changed.
         for file in [&mut config.tls_cert, &mut config.tls_key, &mut config.tls_ca].into_iter().flatten() {
             *file = std::path::absolute(&*file).map_err(misconfigured)?;
         }
@@ -131,7 +183,8 @@ impl Config {
             return Err(misconfigured("timeout must be at least 1 ms"));
         }
         let addresses = [Some(config.address()), Some(config.listen.to_string()), config.join.clone()];
-        let remote = addresses.into_iter().flatten().find(|address| !is_local(address));
+        let remote =
+            addresses.into_iter().flatten().chain(config.members.values().cloned()).find(|address| !is_local(address));
         match remote {
             Some(address) if config.tls_cert.is_none() => Err(misconfigured(format!(
                 "{address} is not on this machine: nodes need a certificate to connect over TLS; \
@@ -141,13 +194,23 @@ impl Config {
         }
     }
 
+    /// Checks the TLS files without starting a node.
+    ///
+    /// # Errors
+    /// `BadNode` if one cannot be read, or other nodes would refuse the certificate.
+    pub fn check_files(&self) -> Result<(), StoreError> {
+        self.tls()?
+            .and_then(|tls| tls.defect())
+            .map_or(Ok(()), |defect| Err(misconfigured(format!("other nodes would refuse {defect}"))))
+    }
+
     pub(crate) fn to_json(&self) -> Result<String, StoreError> {
         serde_json::to_string(self).map_err(misconfigured)
     }
 
-    /// Compares two configurations, ignoring `join`, which matters only on the first start.
+    /// Compares two configurations, ignoring what matters only on the first start.
     pub(crate) fn is_same_node(&self, other: &Config) -> bool {
-        Config { join: None, ..self.clone() } == Config { join: None, ..other.clone() }
+        Config { join: None, bucket: None, ..self.clone() } == Config { join: None, bucket: None, ..other.clone() }
     }
 
     pub(crate) fn address(&self) -> String {
@@ -167,8 +230,11 @@ impl Config {
     }
 
     /// Loads the TLS files, if any are configured.
-    pub(crate) fn tls(&self, disk: &dyn Disk) -> Result<Option<Tls>, StoreError> {
-        read_tls(disk, self.tls_cert.as_deref(), self.tls_key.as_deref(), self.tls_ca.as_deref())
+    pub(crate) fn tls(&self) -> Result<Option<Arc<Tls>>, StoreError> {
+        Tls::open(
+            [&self.tls_cert, &self.tls_key, &self.tls_ca],
+            self.advertise.as_deref().filter(|_| !self.members.is_empty()),
+        )
     }
 }
 

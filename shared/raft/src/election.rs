@@ -22,7 +22,7 @@ pub async fn seek_reelection<R: AsyncRuntime>(
     node: &Node,
     raft: &Raft<TypeConfig<R>, StateMachine<R>>,
 ) -> Result<(), Fatal<TypeConfig<R>>> {
-    match node.state().vote {
+    match node.state().vote.filter(|_| node.store.corruption_marker().read().is_none()) {
         Some(vote) if vote.elected && vote.node == *raft.node_id() => raft.trigger().elect(false).await,
         _ => Ok(()),
     }

@@ -9,14 +9,19 @@
 //! ```
 //!
 //! `storage` implements openraft's storage traits, `leader` is the write path, and `transport` is
-//! the gRPC layer. [`start`] assembles them on a private runtime. [`Node`], [`LogStore`] and the
+//! the gRPC layer. [`start()`] assembles them on a private runtime. [`Node`], [`LogStore`] and the
 //! other parts are exported so that tests can assemble them in a simulation.
 
 #![warn(missing_docs)]
 
+mod admin;
+mod admission;
+mod bootstrap;
 mod client;
 mod config;
 mod election;
+mod health;
+mod health_checks;
 mod join;
 mod leader;
 mod location;
@@ -28,21 +33,23 @@ mod progress;
 mod read_replica;
 mod rollback_check;
 mod runtime;
+mod start;
 mod storage;
 mod transport;
 mod types;
 
+pub use admin::ShouldContinue;
 pub use client::{attach, change, is_node, nodes};
 pub use config::Config;
 pub use election::{seek_reelection, vote};
-pub use join::prepare_to_join;
 pub use leader::appender::LeaderAppender;
 pub use leader::proposals::Proposals;
 pub use location::Location;
-pub use member::{Member, ShouldContinue, create, running, start, stop};
+pub use member::{is_started, stop};
 pub use membership::Address;
 pub use node::{Node, base_config};
 pub use read_replica::open_read_replica;
+pub use start::{create, start};
 pub use storage::log_store::LogStore;
 pub use storage::state_machine::{SnapshotBuilder, SnapshotData, StateMachine};
 pub use storage::worker::{Job, Worker, WorkerThread};

@@ -1,37 +1,34 @@
-//! Starts, stops and administers the cluster nodes that this process runs.
+//! Assembles, restarts and stops the cluster nodes that this process runs.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, LazyLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::TryFutureExt;
 use maniac_base::{BranchId, Version};
 use maniac_disk::threads;
 use maniac_log::{Durability, EntryCopy};
-use maniac_store::{Acknowledged, OnWritten, Store, StoreError, TaskLock};
+use maniac_store::{Acknowledged, Lease, OnWritten, Store, StoreError, TaskLock};
+use openraft::SnapshotPolicy;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{ChangeMembers, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use tonic::Status;
 use tonic::transport::Server;
-use tonic::transport::server::TcpIncoming;
 
+use crate::admin::Admin;
+use crate::admission::seek_admission;
 use crate::config::{Config, cluster_error, misconfigured};
 use crate::election::{log_state_changes, seek_reelection};
-use crate::join::query_cluster;
+use crate::health_checks::{check_defects, check_lag};
 use crate::leader::appender::Outcome;
-use crate::leader::lease::LeaseGrant;
 use crate::leader::proposals::LEADERSHIP_LOST;
 use crate::leader::watchers::WriteWatchers;
 use crate::membership::Address;
 use crate::node::{Node, base_config};
-use crate::node_file::NodeFile;
+use crate::node_file::{NodeFile, check_in_place};
 use crate::progress::Progress;
-use crate::rollback_check::check_not_rolled_back;
 use crate::runtime::{new_runtime, wait};
 use crate::storage::log_store::LogStore;
 use crate::storage::purge::run_maintenance;
@@ -39,8 +36,8 @@ use crate::storage::state_machine::{StateMachine, referenced_version};
 use crate::storage::worker::WorkerThread;
 use crate::transport::socket;
 use crate::transport::{
-    BatchPacer, ChangeKind, ChangeRequest, CommitError, KEEPALIVE_INTERVAL, MemberState, NO_LEADER, Network,
-    PEER_TIMEOUT, Peers, Proposer, Raft, Reachability, Service, replicate_bucket_setting, unavailable,
+    BatchPacer, ChangeKind, ChangeRequest, CommitError, Leasing, Listener, MemberState, Network, Peers, Proposer, Raft,
+    Reachability, Service, replicate_bucket_setting, unavailable,
 };
 
 /// The node's runtime has one thread: a commit passes through a dozen tasks, and waking another
@@ -51,25 +48,29 @@ const HEARTBEAT_MS: u64 = 100;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a failed node is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The time limit of a membership change. It is long because a new node must copy the whole store.
-const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(600);
+const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns false once the caller has cancelled the operation.
-pub type ShouldContinue<'a> = &'a dyn Fn() -> bool;
+/// The way in which a node gets its cluster.
+pub enum Origin {
+    Existing,
+    /// The node founds a cluster with these voters.
+    Found(BTreeMap<u64, Address>),
+    /// The node waits for the leader of the cluster with this id.
+    Join(u32),
+}
 
 /// A cluster node that is running in this process.
 ///
 /// It owns the node's runtime and holds the store's node lock, so at most one exists per store
 /// across all processes. Its methods block the calling thread.
 pub struct Member {
-    id: u64,
-    address: String,
+    config: Config,
+    pub admin: Arc<Admin>,
     store: Arc<Store>,
     raft: Raft,
     proposer: Proposer,
     watchers: Arc<WriteWatchers>,
-    timeout: Duration,
+    leasing: Arc<Leasing>,
     handle: Handle,
     runtime: Mutex<Option<Runtime>>,
     _lock: TaskLock,
@@ -78,154 +79,92 @@ pub struct Member {
 /// The nodes that this process runs.
 static RUNNING: LazyLock<Mutex<Vec<Arc<Member>>>> = LazyLock::new(Mutex::default);
 
+/// The stores whose nodes this process was asked to run, and cannot run now. Its lock is taken
+/// before that of `RUNNING`.
+static STANDBYS: Mutex<Vec<Standby>> = Mutex::new(Vec::new());
+
+struct Standby {
+    store: Weak<Store>,
+    /// The reason why the node has failed in this process, unless another one runs it now.
+    failure: Option<String>,
+}
+
+/// Returns the reason why this process cannot run the node. A full disk could not record it.
+pub fn failure(store: &Store) -> Option<String> {
+    STANDBYS.lock().iter().find(|other| std::ptr::eq(other.store.as_ptr(), store))?.failure.clone()
+}
+
 /// Returns the store's node if this process runs it.
 pub fn running(store: &Store) -> Option<Arc<Member>> {
     RUNNING.lock().iter().find(|member| std::ptr::eq(&*member.store, store)).cloned()
 }
 
-/// Polls `is_done` until it returns true or the deadline passes. Returns its last result.
-fn poll_until(deadline: Instant, is_done: impl Fn() -> bool) -> bool {
-    loop {
-        if is_done() {
-            return true;
-        }
-        if Instant::now() > deadline {
-            return false;
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+/// Returns true if this process runs the store's node, or stands by to run it.
+pub fn is_started(store: &Store) -> bool {
+    STANDBYS.lock().iter().any(|other| std::ptr::eq(other.store.as_ptr(), store)) || running(store).is_some()
 }
 
-/// Returns true if the node has responded to the leader after `since`.
-fn has_responded(node: &MemberState, since: Instant) -> bool {
-    node.is_here || node.silent_ms.is_some_and(|ms| u128::from(ms) < since.elapsed().as_millis())
-}
-
-/// Applies a change that another process has requested.
-fn apply_change(store: &Store, change: &ChangeRequest) -> Result<(), StoreError> {
-    running(store).ok_or_else(|| cluster_error("the node is stopping"))?.apply(change, &|| running(store).is_some())
+/// Applies a change that another process has requested. That of another node is not forwarded again.
+fn apply_change(store: &Store, change: &ChangeRequest, forwards: bool) -> Result<(), StoreError> {
+    let admin = running(store).ok_or_else(|| cluster_error("the node is stopping"))?.admin.clone();
+    let is_running = || running(store).is_some_and(|member| Arc::ptr_eq(&member.admin, &admin));
+    if forwards { admin.submit(change, &is_running) } else { admin.apply(change, &is_running) }
 }
 
 /// Transfers the leadership on a blocking thread of the current runtime.
 fn transfer_in_background(store: Arc<Store>, to: u64) {
     let change = ChangeRequest { kind: ChangeKind::TransferLeader.into(), node: to, address: String::new() };
     drop(tokio::task::spawn_blocking(move || {
-        apply_change(&store, &change).inspect_err(|error| tracing::warn!(%error, "the transfer is not confirmed"))
+        apply_change(&store, &change, false)
+            .inspect_err(|error| tracing::warn!(%error, "the transfer is not confirmed"))
     }));
 }
 
-/// Creates a cluster whose only node is this store, and runs the node like [`start`].
-///
-/// # Errors
-/// `BadNode` if the store is a node already, or the configuration has `join`.
-pub fn create(store: &Arc<Store>, config: &Config) -> Result<(), StoreError> {
-    if config.join.is_some() {
-        return Err(misconfigured("a new cluster has no node to \"join\": use maniac_cluster_start to join one"));
-    }
-    if let Some(file) = store.followed_file().path()? {
-        let file = file.display();
-        return Err(misconfigured(format!("a cluster cannot follow {file}: call maniac_follow(NULL) first")));
-    }
-    if store.is_replica() {
-        let path = store.path().display();
-        return Err(misconfigured(format!("{path} is a node already: run it with maniac_cluster_start")));
-    }
-    run_or_stand_by(store, config)
-}
-
-/// Runs a store as a cluster node until [`stop`] is called or the process exits. If another process
-/// already runs the node, only checks that its configuration is the same.
-///
-/// # Errors
-/// `BadNode` if the store is not a node and the configuration has no `join`. `Cluster` if the
-/// address is in use, or the node is running with a different configuration.
-pub fn start(store: &Arc<Store>, config: &Config) -> Result<(), StoreError> {
-    if config.join.is_none() && !store.is_replica() {
-        return Err(misconfigured(format!(
-            "{} is not a node of a cluster. To create a new cluster, call maniac_cluster_create. To replace a node \
-             whose disk was lost, start an empty store with a new \"id\" and \"join\"",
-            store.path().display()
-        )));
-    }
-    run_or_stand_by(store, config)
-}
-
-fn run_or_stand_by(store: &Arc<Store>, config: &Config) -> Result<(), StoreError> {
-    store.check_process()?;
-    check_in_place(store)?;
-    let deadline = Instant::now() + config.timeout();
-    loop {
-        if let Some(lock) = store.cluster_node().try_lock()? {
-            if NodeFile::id(store) == Some(config.id) {
-                check_not_rolled_back(store, config)?;
+/// Runs the node as soon as no other process does, unless it is stopped or the store is closed.
+pub fn stand_by(store: &Arc<Store>, config: &Config, failure: Option<String>) -> Result<(), StoreError> {
+    let (weak, config, mut has_failed) = (Arc::downgrade(store), config.clone(), failure.is_some());
+    STANDBYS.lock().push(Standby { store: weak.clone(), failure });
+    let take_over = move |store: Arc<Store>| {
+        let is_wanted = || NodeFile::current(&store).is_ok();
+        let lock = if is_wanted() { store.cluster_node().try_lock()? } else { None };
+        // The node may have been stopped just before the lock was released.
+        let Some(lock) = lock.filter(|_| is_wanted()) else { return Ok(false) };
+        check_in_place(&store)?;
+        run(&store, &config, lock, Origin::Existing).map(|()| true)
+    };
+    let poll = move || {
+        loop {
+            std::thread::sleep(if has_failed { RESTART_DELAY } else { STANDBY_INTERVAL });
+            let mut standbys = STANDBYS.lock();
+            let Some(index) = standbys.iter().position(|other| other.store.ptr_eq(&weak)) else { return };
+            match weak.upgrade().map(&take_over) {
+                None | Some(Ok(true)) => return drop(standbys.remove(index)),
+                Some(outcome) => standbys[index].failure = outcome.err().map(|error| error.to_string()),
             }
-            return run(store, config, lock);
+            has_failed = standbys[index].failure.is_some();
         }
-        // A process that has just taken the lock has not written the node file yet.
-        let settings = NodeFile::current(store).ok();
-        match settings {
-            Some(settings) if settings.config.is_same_node(config) => return Ok(()),
-            _ if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
-            Some(NodeFile { config, .. }) => {
-                let other = config.to_json()?;
-                return Err(cluster_error(format!("a process runs this node already, with other settings: {other}")));
-            }
-            None => return Err(cluster_error("another process is about to start or to stop this node: try again")),
-        }
-    }
+    };
+    threads::spawn("maniac-standby", poll).map(drop).map_err(cluster_error)
 }
 
-/// Takes over the node if no process runs it. Returns the node file if another process does. Fails
-/// if the node was stopped explicitly.
-pub fn take_over(store: &Arc<Store>) -> Result<Option<NodeFile>, StoreError> {
-    check_in_place(store)?;
-    let settings = NodeFile::current(store)?;
-    let Some(lock) = store.cluster_node().try_lock()? else { return Ok(Some(settings)) };
-    // Read the file again: the node may have been stopped just before the lock was released.
-    run(store, &NodeFile::current(store)?.config, lock).map(|()| None)
-}
-
-fn check_in_place(store: &Store) -> Result<(), StoreError> {
-    match store.is_in_place() {
-        true => Ok(()),
-        false => Err(cluster_error("this store has been replaced by another one: open it again")),
-    }
-}
-
-fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreError> {
-    let (tls, runtime) = (config.tls(&**store.disk())?, new_runtime(THREADS).map_err(cluster_error)?);
-    let client = tls.as_ref().map(|tls| tls.client.clone());
-    let (id, address, creates) = (config.id, Address(config.address()), config.join.is_none());
-    // History from before the cluster reaches other nodes as a checkpoint, which requires pages.
-    if creates && !store.is_replica() && store.refresh()? > Version(0) && store.page_size() == 0 {
-        return Err(misconfigured(
-            "this store has branches or settings, but no table: create a table before you create the cluster"
-                .to_owned(),
-        ));
-    }
-    if creates && !store.is_replica() {
-        // Packs are sent unchanged and each node drops old keys independently, so all packs must
-        // use the current key.
-        store.key_rotation().reencrypt()?;
-    }
+/// Assembles the node on a new runtime.
+pub fn run(store: &Arc<Store>, config: &Config, lock: TaskLock, origin: Origin) -> Result<(), StoreError> {
+    let (tls, runtime) = (config.tls()?, new_runtime(THREADS).map_err(cluster_error)?);
+    let (id, listen) = (config.id, config.listen);
     // Bind first, so that the store does not become a node if the address is in use.
-    let listen = config.listen;
-    let incoming = wait(runtime.handle(), async move { TcpIncoming::bind(listen) })?;
-    let incoming = incoming.map_err(|error| cluster_error(format!("{listen}: {error}")))?.with_nodelay(Some(true));
+    let port = wait(runtime.handle(), Listener::bind(listen, tls.clone()))??;
     let node =
         Node::open(store.clone(), Arc::new(WorkerThread::new().map_err(cluster_error)?)).map_err(cluster_error)?;
     // Under another id, the store would impersonate a node whose vote and entries it lacks.
     if let Some(own) = NodeFile::id(store).filter(|own| *own != id && !node.is_new()) {
         return Err(misconfigured(format!("this store is node {own}, not {id}: start it with \"id\": {own}")));
     }
-    match &config.join {
-        None => node.bootstrap(id, address.clone()).map_err(cluster_error)?,
-        Some(join) if node.is_new() => {
-            node.join(query_cluster(store, config, join)?.1.cluster).map_err(cluster_error)?
-        }
-        Some(_) => (),
+    match &origin {
+        Origin::Existing => (),
+        Origin::Found(voters) => node.bootstrap(voters.clone()).map_err(cluster_error)?,
+        Origin::Join(cluster) => node.join(*cluster).map_err(cluster_error)?,
     }
-    let peers = Peers { store: store.id(), cluster: node.state().cluster, sender: id, tls: client };
+    let peers = Peers::new(store.id(), node.state().cluster, id, tls);
     let settings = openraft::Config {
         cluster_name: format!("{:032x}", store.id().0),
         heartbeat_interval: HEARTBEAT_MS,
@@ -250,34 +189,45 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
         let raft = Raft::new(id, settings, network, log, machine).await.map_err(io::Error::other)?;
         seek_reelection(&node, &raft).await.map_err(io::Error::other)?;
         drop(tokio::spawn(replicate_bucket_setting(raft.clone(), node.store.clone(), peers.clone())));
-        let proposer = Proposer::new(id, node.clone(), raft.clone(), peers, reachability);
-        let service = Service::new(id, node, raft.clone(), proposer.clone(), pace, apply_change);
-        let mut server = Server::builder()
-            .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(PEER_TIMEOUT));
-        if let Some(tls) = tls {
-            server = server.tls_config(tls.server).map_err(io::Error::other)?;
+        let proposer = Proposer::new(id, node.clone(), raft.clone(), peers, reachability.clone());
+        let leasing = Arc::new(Leasing::new(id, node.store.clone(), proposer.clone(), reachability));
+        let service = Service::new(id, node, raft.clone(), proposer.clone(), leasing.clone(), pace, apply_change);
+        // Other nodes join as soon as this one answers, so the cluster must exist by then.
+        if let Origin::Found(voters) = origin
+            && !raft.is_initialized().await.map_err(io::Error::other)?
+        {
+            raft.initialize(voters).await.map_err(io::Error::other)?;
         }
         let log_failure = |error: &tonic::transport::Error| tracing::error!(%error, "gRPC server failed");
-        drop(tokio::spawn(server.serve_with_incoming(service.clone(), incoming).inspect_err(log_failure)));
+        drop(tokio::spawn(port.serve(service.clone())));
         let local = Server::builder().serve_with_incoming(service.local(), socket::incoming(listener));
         drop(tokio::spawn(local.inspect_err(log_failure)));
-        if creates && !raft.is_initialized().await.map_err(io::Error::other)? {
-            raft.initialize(BTreeMap::from([(id, address)])).await.map_err(io::Error::other)?;
-        }
-        Ok::<_, io::Error>((raft, proposer, socket))
+        Ok::<_, io::Error>((raft, proposer, leasing, socket))
     };
     let begun = wait(runtime.handle(), begin)?.map_err(|error| cluster_error(format!("{listen}: {error}")));
-    let (raft, proposer, socket) = begun?;
+    let (raft, proposer, leasing, socket) = begun?;
     NodeFile::new(store, config.clone(), socket)?.write(store)?;
-    let member = Arc::new(Member {
+    let admin = Arc::new(Admin {
         id,
         address: config.address(),
+        store: store.clone(),
+        raft: raft.clone(),
+        proposer: proposer.clone(),
+        leasing: leasing.clone(),
+        timeout: config.timeout(),
+        handle: runtime.handle().clone(),
+    });
+    drop(runtime.spawn(check_lag(store.clone(), proposer.clone())));
+    drop(runtime.spawn(check_defects(store.clone(), proposer.clone(), admin.clone())));
+    drop(runtime.spawn(seek_admission(store.clone(), config.clone(), proposer.peers().clone())));
+    let member = Arc::new(Member {
+        config: config.clone(),
+        admin,
         store: store.clone(),
         raft,
         proposer,
         watchers,
-        timeout: config.timeout(),
+        leasing,
         handle: runtime.handle().clone(),
         runtime: Mutex::new(Some(runtime)),
         _lock: lock,
@@ -291,14 +241,20 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
     Ok(())
 }
 
-/// Stops the store's node and prevents standby processes from taking over. Returns false if this
-/// process does not run the node.
+/// Transfers the leadership if the store's node has it, and stops the node. Returns false if this
+/// process does not run it. Unless a restart is expected, later commits fail without waiting, and
+/// no standby takes over.
 ///
 /// # Errors
 /// Fails if the node file cannot be written. The node then keeps running.
-pub fn stop(store: &Store) -> Result<bool, StoreError> {
+pub fn stop(store: &Store, expects_restart: bool) -> Result<bool, StoreError> {
+    STANDBYS.lock().retain(|other| !std::ptr::eq(other.store.as_ptr(), store));
     let Some(member) = running(store) else { return Ok(false) };
-    NodeFile::stop(store)?;
+    if !expects_restart {
+        NodeFile::stop(store)?;
+    }
+    member.proposer.health().report.lock().is_stopping = true;
+    member.admin.resign();
     Ok(member.shut_down())
 }
 
@@ -306,16 +262,21 @@ pub fn stop(store: &Store) -> Result<bool, StoreError> {
 /// restart it.
 async fn restart_on_failure(raft: Raft, member: Weak<Member>) {
     log_state_changes(&raft).await;
-    let error = raft.metrics().borrow_watched().running_state.clone().err();
+    let error = raft
+        .metrics()
+        .borrow_watched()
+        .running_state
+        .clone()
+        .err()
+        .map_or("it has stopped".into(), |error| error.to_string());
     // Use a separate thread, because the node's runtime is about to shut down.
     let restart = move || {
         let Some(member) = member.upgrade() else { return };
-        let store = member.store.clone();
+        let (store, config) = (member.store.clone(), member.config.clone());
         if member.shut_down() {
-            tracing::error!(node = member.id, error = error.map(tracing::field::display), "node failed; restarting");
+            tracing::error!(node = config.id, error, "node failed; restarting");
             drop(member);
-            std::thread::sleep(RESTART_DELAY);
-            if let Err(error) = store.replication_target().stand_by() {
+            if let Err(error) = stand_by(&store, &config, Some(error)) {
                 tracing::warn!(%error, "cannot restart the node");
             }
         }
@@ -333,7 +294,7 @@ impl Member {
         }
         let raft = self.raft.clone();
         let clean = wait(&self.handle, async move { raft.shutdown().await.is_ok() }).unwrap_or(false);
-        tracing::info!(node = self.id, clean, "node stopped");
+        tracing::info!(node = self.config.id, clean, "node stopped");
         if let Some(runtime) = self.runtime.lock().take() {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         }
@@ -341,13 +302,13 @@ impl Member {
     }
 
     /// Returns how long a commit waits for a quorum.
-    pub(crate) fn timeout(&self) -> Duration {
-        self.timeout
+    pub fn timeout(&self) -> Duration {
+        self.config.timeout()
     }
 
     /// Commits an entry through the leader, possibly proposing it several times. See
     /// `Cluster::commit`.
-    pub(crate) fn commit(
+    pub fn commit(
         &self,
         entry: &EntryCopy,
         durability: Durability,
@@ -369,11 +330,11 @@ impl Member {
         if notify.is_some_and(|notify| self.proposer.proposals().write(entry, durability, notify)) {
             return progress.follow(within, written);
         }
-        let (proposer, entry) = (self.proposer.clone(), entry.clone());
+        let (proposer, leasing, entry) = (self.proposer.clone(), self.leasing.clone(), entry.clone());
         drop(self.handle.spawn(async move {
-            let _registration = registration;
-            reporter
-                .decided(proposer.commit(entry, durability, within, |version| reporter.acknowledged(version)).await);
+            let (_registration, branch) = (registration, entry.header().branch);
+            let outcome = proposer.commit(entry, durability, within, |version| reporter.acknowledged(version)).await;
+            reporter.decided(outcome.inspect_err(|_| leasing.evict(branch)));
         }));
         progress.follow(Duration::MAX, written)
     }
@@ -384,209 +345,20 @@ impl Member {
     }
 
     /// Acquires a branch's write lease. Returns `None` if another node holds it for too long.
-    pub(crate) fn lease(&self, branch: BranchId, timeout: Duration) -> Result<Option<LeaseGrant>, Status> {
-        if let Some(granted) = self.proposer.try_lease(branch) {
-            return Ok(Some(granted));
+    pub fn lease(&self, branch: BranchId, timeout: Duration) -> Result<Option<Lease>, Status> {
+        if let Some(lease) = self.leasing.try_acquire(branch) {
+            return Ok(Some(lease));
         }
-        let proposer = self.proposer.clone();
-        wait(&self.handle, async move { proposer.lease(branch, None, timeout).await }).map_err(unavailable)?
+        let leasing = self.leasing.clone();
+        wait(&self.handle, async move { leasing.acquire(branch, timeout).await }).map_err(unavailable)?
     }
 
     /// Returns the leader's committed version, confirmed by a quorum.
-    pub(crate) fn leader_head(&self, within: Duration) -> Result<Version, StoreError> {
+    pub fn leader_head(&self, within: Duration) -> Result<Version, StoreError> {
         let proposer = self.proposer.clone();
         let ask = async move { tokio::time::timeout(within, proposer.leader_head(true)).await };
         let response = wait(&self.handle, ask)?.map_err(|_| cluster_error("the request timed out"))?;
         response.map(|head| Version(head.version)).map_err(|status| cluster_error(status.message()))
-    }
-
-    fn leader(&self) -> Option<u64> {
-        self.raft.metrics().borrow_watched().current_leader
-    }
-
-    fn check_leads(&self) -> Result<(), StoreError> {
-        // A node that has just started is about to be elected.
-        poll_until(Instant::now() + self.timeout, || self.leader().is_some());
-        match self.leader() {
-            Some(leader) if leader == self.id => Ok(()),
-            Some(leader) => Err(cluster_error(format!("node {leader} leads the cluster: run this on that node"))),
-            None => Err(cluster_error(NO_LEADER)),
-        }
-    }
-
-    /// Returns the voters as they will be after any membership change in progress.
-    fn voters(&self) -> BTreeSet<u64> {
-        let members = self.raft.metrics().borrow_watched().membership_config.clone();
-        members.get_joint_config().last().cloned().unwrap_or_default()
-    }
-
-    /// Fails unless a majority of `voters` responds. A new membership takes effect as soon as it is
-    /// appended, so without that majority the cluster would be stuck.
-    fn check_quorum(&self, voters: &BTreeSet<u64>) -> Result<(), StoreError> {
-        self.check_leads()?;
-        let started = Instant::now();
-        let silent = || {
-            let nodes = self.nodes().into_iter().filter(|node| voters.contains(&node.id));
-            nodes.filter(|node| !has_responded(node, started)).map(|node| node.id.to_string()).collect::<Vec<_>>()
-        };
-        if voters.is_empty()
-            || poll_until(started + self.timeout.max(PEER_TIMEOUT), || silent().len() * 2 < voters.len())
-        {
-            return Ok(());
-        }
-        let silent = silent().join(", ");
-        Err(cluster_error(format!(
-            "no majority would be left, since node {silent} does not answer: start or remove that node first"
-        )))
-    }
-
-    /// Runs an administrative change on the leader while proposals are paused.
-    fn change<T, E>(
-        &self,
-        should_continue: ShouldContinue<'_>,
-        change: impl Future<Output = Result<T, E>> + Send + 'static,
-    ) -> Result<(), StoreError>
-    where
-        E: std::fmt::Display,
-    {
-        self.check_leads()?;
-        let (sender, outcome) = mpsc::channel();
-        let proposer = self.proposer.clone();
-        let change = async move {
-            let _paused = proposer.proposals().pause().await.ok_or_else(|| cluster_error(NO_LEADER))?;
-            change.await.map(drop).map_err(cluster_error)
-        };
-        drop(self.handle.spawn(async move { sender.send(change.await).is_ok() }));
-        let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
-        loop {
-            match outcome.recv_timeout(POLL_INTERVAL) {
-                Ok(done) => return done,
-                Err(RecvTimeoutError::Disconnected) => return Err(cluster_error("the node has stopped")),
-                Err(RecvTimeoutError::Timeout) if should_continue() && Instant::now() < deadline => (),
-                Err(RecvTimeoutError::Timeout) => {
-                    return Err(cluster_error(
-                        "no majority has confirmed the change yet: check maniac_cluster for the outcome",
-                    ));
-                }
-            }
-        }
-    }
-
-    /// Changes the membership or the leader.
-    pub(crate) fn apply(&self, change: &ChangeRequest, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
-        let ChangeRequest { node, address, .. } = change;
-        match ChangeKind::try_from(change.kind).map_err(|_| misconfigured("the node does not know this change"))? {
-            ChangeKind::AddVoter => self.add(*node, address, false, should_continue),
-            ChangeKind::AddLearner => self.add(*node, address, true, should_continue),
-            ChangeKind::Promote => self.promote(*node, should_continue),
-            ChangeKind::Remove => self.remove(*node, should_continue),
-            ChangeKind::TransferLeader => self.transfer_leader(*node, should_continue),
-        }
-    }
-
-    /// Adds a running node as a learner and waits for it to catch up. Then promotes it to a voter,
-    /// unless `learner` is set.
-    ///
-    /// # Errors
-    /// `BadNode` if the id has another address. `Cluster` if this node is not the leader, the new
-    /// node is unreachable, or the wait is cancelled or times out; it may then remain a learner.
-    pub fn add(
-        &self,
-        id: u64,
-        address: &str,
-        learner: bool,
-        should_continue: ShouldContinue<'_>,
-    ) -> Result<(), StoreError> {
-        let (raft, proposer) = (self.raft.clone(), self.proposer.clone());
-        let (address, head) = (Address(address.to_owned()), self.store.head());
-        if let Some(known) = self.nodes().iter().find(|node| node.id == id && node.address != address.0) {
-            let registered = &known.address;
-            return Err(misconfigured(format!("node {id} is at {registered}: to move it, remove it and add it again")));
-        }
-        self.check_leads()?;
-        let at = address.0.clone();
-        let probed = wait(&self.handle, async move { proposer.probe(id, &at).await })?;
-        probed.map_err(|status| {
-            cluster_error(format!("node {id} can't be reached at {}: {}", address.0, status.message()))
-        })?;
-        self.update_own_address(should_continue)?;
-        self.change(should_continue, async move { raft.add_learner(id, address, false).await })?;
-        let has_caught_up = || !self.nodes().iter().any(|node| node.id == id && node.version < Some(head.0));
-        poll_until(Instant::now() + MEMBERSHIP_TIMEOUT, || has_caught_up() || !should_continue() || !self.leads());
-        if !has_caught_up() {
-            return Err(cluster_error(format!("node {id} has not caught up yet; promote it when it has")));
-        }
-        if learner { Ok(()) } else { self.promote(id, should_continue) }
-    }
-
-    /// Updates this node's address in the membership if it is the only member. A single node can be
-    /// restarted at another address without that being noticed.
-    fn update_own_address(&self, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
-        if self.nodes().iter().any(|node| !node.is_here || node.address == self.address) {
-            return Ok(());
-        }
-        let (raft, moved) = (self.raft.clone(), BTreeMap::from([(self.id, Address(self.address.clone()))]));
-        self.change(should_continue, async move { raft.change_membership(ChangeMembers::SetNodes(moved), true).await })
-    }
-
-    /// Promotes a learner to a voter.
-    ///
-    /// # Errors
-    /// `Cluster` if this node is not the leader or the new voters have no reachable majority. After
-    /// a cancellation or a timeout, the change may still take effect.
-    pub fn promote(&self, id: u64, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
-        if self.nodes().iter().any(|node| node.id == id) {
-            self.check_quorum(&self.voters().into_iter().chain([id]).collect())?;
-        }
-        let raft = self.raft.clone();
-        self.change(should_continue, async move {
-            raft.change_membership(ChangeMembers::AddVoterIds([id].into()), true).await
-        })
-    }
-
-    /// Removes a voter or a learner from the cluster.
-    ///
-    /// # Errors
-    /// `BadNode` if there is no such node; otherwise as for [`Member::promote`].
-    pub fn remove(&self, id: u64, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
-        let (raft, mut voters) = (self.raft.clone(), self.voters());
-        if !self.nodes().iter().any(|node| node.id == id) {
-            return Err(misconfigured(format!("the cluster has no node {id}: see maniac_cluster")));
-        }
-        let change = match voters.remove(&id) {
-            true => self.check_quorum(&voters).map(|()| ChangeMembers::RemoveVoters([id].into()))?,
-            false => ChangeMembers::RemoveNodes([id].into()),
-        };
-        self.change(should_continue, async move { raft.change_membership(change, false).await })
-    }
-
-    /// Transfers leadership to node `to` and waits until it is elected.
-    ///
-    /// # Errors
-    /// `BadNode` if it is not a voter. `Cluster` if this node is not the leader, or the other is
-    /// unreachable, lagging or not elected in time. In the last case it may still be elected.
-    pub fn transfer_leader(&self, to: u64, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
-        if !self.voters().contains(&to) {
-            return Err(misconfigured(format!("node {to} is not a voter: see maniac_cluster")));
-        }
-        // After a transfer to itself, openraft would refuse entries until another node is elected.
-        if to == self.id {
-            return self.change(should_continue, async { Ok::<_, StoreError>(()) });
-        }
-        self.check_leads()?;
-        let (raft, started, head) = (self.raft.clone(), Instant::now(), Some(self.store.head().0));
-        let is_ready = |node: &MemberState| node.id == to && has_responded(node, started) && node.version >= head;
-        if !poll_until(started + self.timeout.max(PEER_TIMEOUT), || self.nodes().iter().any(is_ready)) {
-            return Err(cluster_error(format!("node {to} does not answer, or is far behind: see maniac_cluster")));
-        }
-        tracing::info!(node = self.id, to, "transferring leadership");
-        self.change(should_continue, async move { raft.trigger().transfer_leader(to).await })?;
-        match poll_until(Instant::now() + self.timeout, || self.leader() == Some(to)) {
-            true => Ok(()),
-            false => {
-                Err(cluster_error(format!("node {to} has not been elected yet: check maniac_cluster for the outcome")))
-            }
-        }
     }
 
     /// Returns the cluster's members, ordered by id.

@@ -85,24 +85,19 @@ impl Node {
         self.update_state_blocking(|state| (state.joins, state.cluster) = (true, cluster))
     }
 
-    /// Makes this node the only member of a new cluster, unless it already belongs to one. This
-    /// covers stores with existing entries; an empty store also needs `Raft::initialize`.
+    /// Founds a cluster of `voters`, unless this node already belongs to one. This covers stores
+    /// with existing entries; an empty store also needs `Raft::initialize`.
     ///
     /// # Errors
-    /// Fails if the node is waiting to join another cluster, or its state cannot be saved.
-    pub fn bootstrap(&self, id: u64, address: Address) -> io::Result<()> {
+    /// Fails if the node's state cannot be saved.
+    pub fn bootstrap(&self, voters: BTreeMap<u64, Address>) -> io::Result<()> {
         let state = self.state();
-        if state.joins && state.membership.is_none() {
-            return Err(io::Error::other(
-                "this node has not been added to its cluster yet: start it with \"join\" again, and call maniac_cluster_add on the leader",
-            ));
-        }
         if self.is_new() {
             let cluster = self.store.disk().random()? as u32;
             self.update_state_blocking(|state| state.cluster = cluster)?;
         }
         let (Some(point), None) = (state.purged, &state.membership) else { return Ok(()) };
-        let members = Membership::new(vec![[id].into()], BTreeMap::from([(id, address)])).map_err(io::Error::other)?;
+        let members = Membership::new(vec![voters.keys().copied().collect()], voters).map_err(io::Error::other)?;
         self.update_state_blocking(|state| state.membership = Some((point, membership::encode(&members))))
     }
 

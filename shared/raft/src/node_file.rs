@@ -1,11 +1,11 @@
-//! The file `NODE`, which lets other local processes connect to a node or take it over.
+//! The file `NODE`, which lets other local processes connect to a node.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use maniac_disk::{read_whole, replace_whole};
 use maniac_log::LogError;
-use maniac_store::{Store, StoreError};
+use maniac_store::{Store, StoreError, Task, TaskLock};
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, TIMEOUT, cluster_error};
@@ -17,12 +17,18 @@ pub struct NodeFile {
     pub config: Config,
     /// The Unix socket of the process that runs the node.
     pub socket: PathBuf,
-    /// No process may take over until `maniac_cluster_start` is called again.
+    /// No standby may take over until `maniac_cluster_start` is called again.
     stopped: bool,
     /// The device and inode of the store's directory. Together with the boot id, this keeps a copy
     /// of the directory from being taken for the running node.
     directory: (u64, u64),
     boot: [u64; 2],
+    /// The reason why the node has neither founded nor joined its cluster yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiting: Option<String>,
+    /// The reason why this copy must never run again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refusal: Option<String>,
 }
 
 fn path_of(store: &Store) -> PathBuf {
@@ -34,10 +40,25 @@ fn directory(store: &Store) -> Result<(u64, u64), StoreError> {
     Ok(stat.identity)
 }
 
+pub fn check_in_place(store: &Store) -> Result<(), StoreError> {
+    match store.is_in_place() {
+        true => Ok(()),
+        false => Err(cluster_error("this store has been replaced by another one: open it again")),
+    }
+}
+
 impl NodeFile {
     pub fn new(store: &Store, config: Config, socket: PathBuf) -> Result<NodeFile, StoreError> {
         let boot = store.disk().boot();
-        Ok(NodeFile { config, socket, stopped: false, directory: directory(store)?, boot })
+        Ok(NodeFile {
+            config,
+            socket,
+            stopped: false,
+            directory: directory(store)?,
+            boot,
+            waiting: None,
+            refusal: None,
+        })
     }
 
     /// Reads the file, even if it was copied from another directory.
@@ -58,12 +79,48 @@ impl NodeFile {
         NodeFile::written(store).map(|settings| settings.config.id)
     }
 
+    /// Returns the configuration with which the store was last started.
+    pub fn config(store: &Store) -> Option<Config> {
+        NodeFile::written(store).map(|settings| settings.config)
+    }
+
+    /// Saves the id of a node that has no cluster yet. `None` keeps the last reason.
+    pub fn set_waiting(store: &Store, config: &Config, reason: Option<String>) -> Result<(), StoreError> {
+        let first = || "this node is looking for the other members of its cluster".into();
+        let waiting = Some(reason.or_else(|| NodeFile::read(store)?.waiting).unwrap_or_else(first));
+        NodeFile { waiting, ..NodeFile::new(store, config.clone(), PathBuf::new())? }.write(store)
+    }
+
+    pub fn refusal(store: &Store) -> Option<String> {
+        NodeFile::written(store)?.refusal
+    }
+
+    pub fn refuse(store: &Store, config: &Config, reason: &str) -> Result<(), StoreError> {
+        NodeFile { refusal: Some(reason.into()), ..NodeFile::new(store, config.clone(), PathBuf::new())? }.write(store)
+    }
+
+    /// Fails if the node was refused, or is waiting for its cluster.
+    pub fn check_startable(store: &Store) -> Result<(), StoreError> {
+        let Some(NodeFile { refusal, waiting, .. }) = NodeFile::written(store) else { return Ok(()) };
+        // A seed whose service has ended is an ordinary store.
+        let is_started = || TaskLock::is_taken(&**store.disk(), store.path(), Task::Node).unwrap_or(false);
+        refusal
+            .or(waiting.filter(|_| store.is_replica() || is_started()))
+            .map_or(Ok(()), |reason| Err(cluster_error(reason)))
+    }
+
     /// Reads the file of a node that was started since the last boot and has not been stopped.
     pub fn current(store: &Store) -> Result<NodeFile, StoreError> {
         let settings = NodeFile::read(store);
         let is_current = |settings: &NodeFile| !settings.stopped && settings.boot == store.disk().boot();
         match settings {
+            Some(NodeFile { refusal: Some(reason), .. } | NodeFile { waiting: Some(reason), .. }) => {
+                Err(cluster_error(reason))
+            }
             Some(settings) if is_current(&settings) => Ok(settings),
+            Some(NodeFile { config, .. }) if !config.members.is_empty() => {
+                Err(cluster_error("no process runs this node: start its service"))
+            }
             Some(NodeFile { config, .. }) => {
                 let config = config.to_json()?.replace('\'', "''");
                 Err(cluster_error(format!("no process runs this node: run SELECT maniac_cluster_start('{config}')")))
@@ -81,7 +138,7 @@ impl NodeFile {
         let (disk, path) = (store.disk(), path_of(store));
         let bytes = serde_json::to_vec(self).map_err(cluster_error)?;
         let written = replace_whole(&**disk, &path, |file| file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()));
-        Ok(written.map_err(LogError::io(&path, "write"))?)
+        Ok(written.and_then(|()| disk.sync_directory(store.path())).map_err(LogError::io(&path, "write"))?)
     }
 
     /// Marks the node as stopped, so that no standby takes over.

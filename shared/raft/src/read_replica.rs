@@ -9,6 +9,7 @@
 
 use std::any::Any;
 use std::cmp::Ordering;
+use std::collections::HashSet;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
@@ -24,14 +25,13 @@ use maniac_store::{
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
-use tonic::transport::ClientTlsConfig;
 use tonic::{Code, Status};
 
 use crate::config::cluster_error;
 use crate::location::Location;
 use crate::runtime::{BackgroundRuntime, wait};
 use crate::storage::state_machine::referenced_version;
-use crate::transport::tls::tls_hint;
+use crate::transport::tls::{Tls, tls_hint};
 use crate::transport::{FeedMessage, FollowRequest, Identified, Peer, identify};
 
 /// How long a reader tolerates a replica that makes no progress.
@@ -52,13 +52,16 @@ const SILENT: &str = "no node is sending data";
 /// Opens or creates the read replica of a cluster, and waits until it has everything committed
 /// before the call. The replica follows the cluster for as long as the store is open.
 ///
+/// A new replica starts at a node's newest checkpoint. `with_history` selects a second replica,
+/// which starts at the oldest one. Once that exists, it serves all callers.
+///
 /// # Errors
 /// `Cluster` if no node responds or the replica cannot catch up. Also fails if the TLS files or the
 /// local store cannot be opened.
-pub fn open_read_replica(location: &Location, key: &KeyChoice) -> Result<Arc<Store>, StoreError> {
+pub fn open_read_replica(location: &Location, key: &KeyChoice, with_history: bool) -> Result<Arc<Store>, StoreError> {
     let runtime = BackgroundRuntime::start(2).map_err(cluster_error)?;
-    let tls = location.tls(&Os)?;
-    let (tls_hint, tls) = (tls_hint(tls.as_ref()), tls.map(|tls| tls.client));
+    let tls = location.tls()?;
+    let tls_hint = tls_hint(tls.as_deref());
     let endpoints: Vec<Endpoint> = location.addresses.iter().map(|address| (address.clone(), tls.clone())).collect();
     let nodes = Arc::new(Upstreams {
         endpoints: Mutex::new(endpoints.clone()),
@@ -78,12 +81,15 @@ pub fn open_read_replica(location: &Location, key: &KeyChoice) -> Result<Arc<Sto
     // A replica is private, so users who share the directory each have their own.
     let user = maniac_disk::os::process_access().user;
     let path = location.cache(&Os)?.join(format!("{:032x}-{cluster:08x}-{user}.maniac", id.0));
+    let deep = path.with_extension("history.maniac");
+    let with_history = with_history || Store::is_at(&deep);
+    let path = if with_history { deep } else { path };
     let store = Store::open_copy(&path, id, node.key_file.as_deref(), key)?;
     if !store.is_replica() {
         store.log().replica().save_state(&ReplicaState { joins: true, ..ReplicaState::default() })?;
     }
     let follower: &dyn Any = store.cluster_or_init(|| {
-        drop(runtime.handle().spawn(replicate(Arc::downgrade(&store), nodes.clone())));
+        drop(runtime.handle().spawn(replicate(Arc::downgrade(&store), nodes.clone(), with_history)));
         drop(runtime.handle().spawn(monitor(Arc::downgrade(&store), nodes.clone())));
         Box::new(ReadReplica { runtime, nodes })
     });
@@ -151,10 +157,6 @@ impl Cluster for ReadReplica {
             _ => Ok(()),
         }
     }
-
-    fn stand_by(&self, _: &Arc<Store>) -> Result<(), StoreError> {
-        Err(cluster_error("this store is a read replica, not a node of its cluster"))
-    }
 }
 
 fn stalled_error(store: &Store, reason: &str) -> StoreError {
@@ -170,7 +172,7 @@ fn no_leader_reason(failure: &Status) -> String {
 }
 
 /// A node's address and the TLS configuration for it.
-type Endpoint = (String, Option<ClientTlsConfig>);
+type Endpoint = (String, Option<Arc<Tls>>);
 
 /// The nodes that a replica can follow, and the health of its connection.
 struct Upstreams {
@@ -214,7 +216,7 @@ impl Upstreams {
                         "{address} is a node of another cluster now, as after a restore: detach the mirrors, and attach them again"
                     ));
                 }
-                Ok(Identified { store, cluster, key_file, peer }) => {
+                Ok(Identified { store, cluster, key_file, peer, .. }) => {
                     let node = Upstream { address: address.clone(), ids: (store, cluster), key_file, peer };
                     *self.current.lock() = Some(node.clone());
                     return Ok(node);
@@ -253,7 +255,7 @@ impl Upstreams {
 
 /// Distinguishes an idle cluster from a disconnected replica, whichever process writes the replica.
 async fn monitor(store: Weak<Store>, nodes: Arc<Upstreams>) {
-    let mut seen = None;
+    let (mut seen, mut logged) = (None, HashSet::new());
     loop {
         sleep(IDLE_INTERVAL).await;
         let open = store.clone();
@@ -273,9 +275,10 @@ async fn monitor(store: Weak<Store>, nodes: Arc<Upstreams>) {
             },
         };
         let mut stalled = nodes.stalled.lock();
-        if let (None, Some(reason)) = (&*stalled, &reason) {
+        if let Some(reason) = reason.as_ref().filter(|reason| logged.insert(reason.to_string())) {
             tracing::error!(version = %progress.0, reason, "read replica is stalled");
         }
+        logged.retain(|_| reason.is_some());
         *stalled = reason.map(|reason| (stalled.as_ref().map_or(asked, |(since, _)| *since), reason));
     }
 }
@@ -286,11 +289,11 @@ fn progress(store: &Arc<Store>) -> (Version, u64) {
 }
 
 /// Writes committed entries to the replica whenever no other process does, until the store closes.
-async fn replicate(store: Weak<Store>, nodes: Arc<Upstreams>) {
+async fn replicate(store: Weak<Store>, nodes: Arc<Upstreams>, with_history: bool) {
     let mut seen = None;
     loop {
         let open = store.clone();
-        let begin = move || open.upgrade().map(|store| (ReplicaWriter::begin(&store), progress(&store)));
+        let begin = move || open.upgrade().map(|store| (ReplicaWriter::begin(&store, with_history), progress(&store)));
         let Ok(Some((writer, progress))) = spawn_blocking(begin).await else { return };
         let failure = match writer {
             // Release the lock after each failure: another process may know a working node.
@@ -318,7 +321,7 @@ async fn follow(store: &Weak<Store>, nodes: &Upstreams, writer: ReplicaWriter) -
     tracing::debug!(address = node.address, version = writer.since.version, "read replica follows a node");
     let mut followed = follow_one(store, nodes, &node.peer, writer).await;
     if followed.as_ref().is_err_and(|status| status.code() == MISSING_HISTORY) {
-        let from_scratch = ReplicaWriter { since: FollowRequest { version: 0, time_ms: 0 }, incoming: None, saved };
+        let from_scratch = ReplicaWriter { since: FollowRequest::default(), incoming: None, saved };
         followed = follow_one(store, nodes, &node.peer, from_scratch).await;
     }
     nodes.disconnect(&node);
@@ -333,7 +336,7 @@ async fn follow_one(
     mut writer: ReplicaWriter,
 ) -> Result<(), Status> {
     let mut feed = peer.follow(writer.since).await?;
-    let mut committed_before = 0;
+    let (mut committed_before, mut has_received) = (0, false);
     loop {
         let Ok(next) = timeout(IDLE_INTERVAL, feed.try_next()).await else {
             // A partitioned node sends nothing and cannot reach the leader. A removed node can
@@ -345,6 +348,10 @@ async fn follow_one(
                 return Err(Status::unavailable("the node is not receiving committed entries"));
             }
             committed_before = head;
+            if writer.since.version == 0 && !has_received {
+                // The node writes and verifies a checkpoint first, which takes long in a large store.
+                *nodes.last_contact.lock() = (Instant::now(), None);
+            }
             continue;
         };
         let next = next?.ok_or_else(|| Status::unavailable("the node has stopped"))?;
@@ -353,10 +360,15 @@ async fn follow_one(
             let store = open.upgrade()?;
             Some(writer.apply(&store, next).map(|()| writer))
         };
-        match spawn_blocking(take).await {
-            Ok(Some(taken)) => writer = taken?,
-            _ => return Ok(()),
-        }
+        let mut taking = spawn_blocking(take);
+        writer = loop {
+            match timeout(IDLE_INTERVAL, &mut taking).await {
+                Ok(Ok(Some(taken))) => break taken?,
+                Ok(_) => return Ok(()),
+                Err(_) => *nodes.last_contact.lock() = (Instant::now(), None),
+            }
+        };
+        has_received = true;
         *nodes.last_contact.lock() = (Instant::now(), None);
     }
 }
@@ -376,7 +388,7 @@ fn unavailable(error: impl Into<StoreError>) -> Status {
 
 impl ReplicaWriter {
     /// Takes the node lock. Returns `None` if another process holds it.
-    fn begin(store: &Arc<Store>) -> Result<Option<(ReplicaWriter, TaskLock)>, StoreError> {
+    fn begin(store: &Arc<Store>, with_history: bool) -> Result<Option<(ReplicaWriter, TaskLock)>, StoreError> {
         let Some(lock) = store.cluster_node().try_lock()? else { return Ok(None) };
         let log = store.log();
         // Entries that a crashed process wrote but did not publish are committed too.
@@ -384,7 +396,7 @@ impl ReplicaWriter {
         log.replica().publish_committed(log.head().written());
         let version = store.refresh()?;
         let time_ms = if version > Version(0) { store.last_time_ms() } else { 0 };
-        let since = FollowRequest { version: version.0, time_ms };
+        let since = FollowRequest { version: version.0, time_ms, with_history };
         let saved = log.replica().state()?.and_then(|state| state.purged).map_or(Version(0), |purged| purged.version);
         Ok(Some((ReplicaWriter { since, incoming: None, saved }, lock)))
     }

@@ -8,25 +8,32 @@ use maniac_store::{Store, StoreError};
 
 use crate::config::{Config, cluster_error, misconfigured};
 use crate::membership;
+use crate::node_file::NodeFile;
 use crate::runtime::{BackgroundRuntime, wait};
 use crate::transport::Peers;
 
 /// A member that is silent for this long is not waited for.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks the other members how far this node's log went, before the node takes part in Raft.
 ///
 /// # Errors
-/// `BadNode` if a leader has had entries acknowledged by this node that its log lacks.
+/// `BadNode` if a leader has had entries acknowledged by this node that its log lacks. The refusal
+/// is saved, because the next leader lacks the evidence.
 pub fn check_not_rolled_back(store: &Store, config: &Config) -> Result<(), StoreError> {
+    if let Some(reason) = NodeFile::refusal(store) {
+        return Err(misconfigured(reason));
+    }
+    if NodeFile::id(store) != Some(config.id) {
+        return Ok(());
+    }
     let Some(ReplicaState { membership: Some((_, members)), vote: Some(vote), cluster, .. }) =
         store.log().replica().state()?
     else {
         return Ok(());
     };
     let (id, written) = (config.id, store.last_written());
-    let peers =
-        Peers { store: store.id(), cluster, sender: id, tls: config.tls(&**store.disk())?.map(|tls| tls.client) };
+    let peers = Peers::new(store.id(), cluster, id, config.tls()?);
     let Some(members) = membership::decode(&members) else { return Ok(()) };
     let others: Vec<_> = members
         .nodes()
@@ -43,12 +50,16 @@ pub fn check_not_rolled_back(store: &Store, config: &Config) -> Result<(), Store
     }
     // A later leader may have replaced what this node acknowledged in an earlier term.
     let own = responses.into_iter().flatten().flatten().filter(|node| node.id == id && node.term >= vote.term.0);
-    match own.filter_map(|node| node.version).find(|version| *version > written.0) {
-        None => Ok(()),
-        Some(version) => Err(misconfigured(format!(
-            "{} is an older copy of node {id}: its log ends at version {written}, but the node has acknowledged \
-             version {version}. Start an empty store with a new \"id\" and \"join\", and remove node {id}",
-            store.path().display()
-        ))),
-    }
+    let Some(version) = own.filter_map(|node| node.version).find(|version| *version > written.0) else { return Ok(()) };
+    let advice = match config.members.is_empty() {
+        true => format!("Start an empty store with a new \"id\" and \"join\", and remove node {id}"),
+        false => "Delete it and restart the service, which then joins as a new node".into(),
+    };
+    let reason = format!(
+        "{} is an older copy of node {id}: its log ends at version {written}, but the node has acknowledged \
+         version {version}. {advice}",
+        store.path().display()
+    );
+    NodeFile::refuse(store, config, &reason)?;
+    Err(misconfigured(reason))
 }

@@ -47,7 +47,7 @@ fn request(address: &str, path: &str, protocol: u32, headers: &[String]) -> Comm
 
 /// Sends any message, and gives what is answered within so many seconds.
 fn ask(address: &str, path: &str, headers: &[String], message: &[u8], seconds: &str) -> Vec<u8> {
-    let mut curl = request(address, path, 5, headers);
+    let mut curl = request(address, path, 6, headers);
     let mut curl = curl.args(["--max-time", seconds, "--data-binary", "@-"]).spawn().expect("curl");
     // A node may have closed the connection before it has everything.
     let _ = curl.stdin.take().expect("a pipe").write_all(message);

@@ -240,7 +240,7 @@ fn nodes_of_an_encrypted_store_join_with_its_key() {
     ] {
         let error = node.try_start(Some(&nodes[0].address), "").unwrap_err();
         assert!(error.contains(words), "{error}");
-        node.session.run("CREATE TABLE untouched(x)").unwrap();
+        node.refuses("CREATE TABLE outside(x)", "disk I/O error");
     }
     nodes[0].refuses("SELECT maniac_rekey(randomblob(32))", "share their keys");
 }

@@ -26,3 +26,8 @@ fn an_unreachable_leader_without_a_successor_stays() {
 fn a_leader_that_receives_no_responses_is_replaced() {
     run_cases("partitions.py", &["lost_responses"]);
 }
+
+#[test]
+fn a_leader_is_elected_although_new_connections_are_slow() {
+    run_cases("partitions.py", &["slow_handshakes"]);
+}

@@ -81,6 +81,10 @@ fn an_older_copy_of_a_node_is_refused() {
     shell(directory.path(), "mv 2.maniac newer; mv older 2.maniac");
     let error = nodes[1].call("maniac_cluster_start", None, STEADY).unwrap_err();
     assert!(error.contains("is an older copy of node 2"), "{error}");
+    // The leader's evidence is gone after its restart.
+    nodes[0].session.kill().unwrap();
+    assert!(nodes[1].call("maniac_cluster_start", None, STEADY).unwrap_err().contains("is an older copy of node 2"));
+    nodes[0].call("maniac_cluster_start", None, STEADY).unwrap();
     nodes[1].session.kill().unwrap();
     shell(directory.path(), "rm -r 2.maniac; mv newer 2.maniac");
     nodes[1].call("maniac_cluster_start", None, STEADY).unwrap();

@@ -200,7 +200,7 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
         }
         for node in [&mut *alone, &mut guest] {
             node.refuses("PRAGMA busy_timeout = 500; INSERT INTO t VALUES (1, 1)", "locked");
-            assert!(node.last_error().contains("no leader with a majority answers"), "{}", node.last_error());
+            assert!(node.last_error().contains("the cluster granted no write lock"), "{}", node.last_error());
         }
         std::thread::scope(|scope| {
             scope.spawn(|| alone.text("PRAGMA busy_timeout = 120000; BEGIN IMMEDIATE; ROLLBACK"));

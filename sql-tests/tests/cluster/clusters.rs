@@ -146,6 +146,8 @@ fn the_process_that_takes_a_leader_over_waits_for_no_election() {
     let mut nodes = cluster::cluster_of(3, directory.path(), "SELECT 1", settings);
     let mut guest = Node::new(&Tools::find(), directory.path(), 1);
     for round in 0..3 {
+        guest.address.clone_from(&nodes[0].address);
+        guest.try_start(None, settings).unwrap();
         guest.insert(2 * round);
         nodes[0].session.kill().unwrap();
         guest.text(&format!("INSERT INTO t VALUES ({}, 0)", 2 * round + 1));
@@ -202,7 +204,7 @@ fn runs_here(node: &mut Node) -> bool {
 }
 
 #[test]
-fn every_process_on_a_nodes_machine_writes_and_one_takes_over() {
+fn every_process_on_a_nodes_machine_writes_and_one_standby_takes_over() {
     let directory = tempfile::tempdir().unwrap();
     let tools = Tools::find();
     let mut owners: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory.path(), id)).collect();
@@ -218,6 +220,8 @@ fn every_process_on_a_nodes_machine_writes_and_one_takes_over() {
         guest.insert(key);
         let found = number(&mut guest.session, &format!("SELECT count(*) FROM t WHERE k = {key}"));
         assert_eq!(found.unwrap(), 1);
+        guest.address.clone_from(&owners[guest.id - 1].address);
+        guest.start(None);
         assert!(!runs_here(guest));
     }
     let mut keys: BTreeSet<usize> = (0..4).collect();

@@ -7,6 +7,7 @@ mod cluster_mistakes;
 mod cluster_operations;
 mod cluster_partitions;
 mod cluster_recovery;
+mod cluster_services;
 mod cluster_synchronous;
 mod cluster_truncations;
 mod cluster_writers;

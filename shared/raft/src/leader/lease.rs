@@ -7,14 +7,18 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{BoxFuture, join_all};
 use maniac_base::{BranchId, Version};
-use maniac_store::Lease;
+use maniac_store::{Lease, Store};
 use parking_lot::Mutex;
+use tokio::sync::{OwnedMutexGuard, watch};
 
 pub struct LeaseGrant {
     pub lease: Lease,
     /// The end of the leader's log at the grant, which includes the earlier holders' entries.
     pub written: Version,
+    /// Completes when another node has asked for the lease, or the lease is lost.
+    pub contended: BoxFuture<'static, ()>,
 }
 
 #[derive(Default)]
@@ -25,6 +29,18 @@ struct Queue {
     lock: Arc<tokio::sync::Mutex<()>>,
     /// The node that was granted the lease last.
     holder: Arc<Mutex<Option<u64>>>,
+    /// Signalled by each request.
+    requests: watch::Sender<()>,
+    /// Each waiting request holds a receiver.
+    waiters: watch::Sender<()>,
+}
+
+impl Queue {
+    async fn wait(&self, timeout: Duration) -> Option<OwnedMutexGuard<()>> {
+        let _waiter = self.waiters.subscribe();
+        self.requests.send_replace(());
+        tokio::time::timeout(timeout, self.lock.clone().lock_owned()).await.ok()
+    }
 }
 
 impl Leases {
@@ -34,23 +50,35 @@ impl Leases {
 
     /// Returns `None` if the lease is held.
     pub fn try_take(&self, branch: BranchId, node: u64) -> Option<Lease> {
-        let Queue { lock, holder } = self.queue(branch);
+        let Queue { lock, holder, .. } = self.queue(branch);
         let taken = lock.try_lock_owned().ok()?;
         *holder.lock() = Some(node);
         Some(Box::new(taken))
     }
 
     /// Waits for the lease. Returns `None` if another node still holds it after the timeout.
-    pub async fn take(&self, branch: BranchId, node: u64, timeout: Duration) -> Option<Lease> {
-        let Queue { lock, holder } = self.queue(branch);
-        let taken = tokio::time::timeout(timeout, lock.lock_owned()).await.ok();
-        let mut holder = holder.lock();
+    pub async fn take(&self, store: &Store, branch: BranchId, node: u64, timeout: Duration) -> Option<LeaseGrant> {
+        let queue = self.queue(branch);
+        let taken = queue.wait(timeout).await;
+        let mut holder = queue.holder.lock();
         // A node has one writer per branch. If the holder asks again, its previous writer has
         // exited and only that writer's connection is still open.
         if taken.is_none() && *holder != Some(node) {
             return None;
         }
         *holder = Some(node);
-        Some(Box::new(taken))
+        let mut requests = queue.requests.subscribe();
+        if queue.waiters.receiver_count() > 0 || taken.is_none() {
+            requests.mark_changed();
+        }
+        let contended = Box::pin(async move { requests.changed().await.unwrap_or_default() });
+        Some(LeaseGrant { lease: Box::new(taken), written: store.last_written(), contended })
+    }
+
+    /// Takes all leases that become free within `timeout`.
+    pub async fn drain(&self, timeout: Duration) -> Lease {
+        let queues: Vec<_> = self.0.lock().values().cloned().collect();
+        let take = |queue: Queue| async move { queue.wait(timeout).await.inspect(|_| *queue.holder.lock() = None) };
+        Box::new(join_all(queues.into_iter().map(take)).await)
     }
 }

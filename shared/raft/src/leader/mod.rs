@@ -4,5 +4,6 @@ pub mod appender;
 #[cfg(test)]
 mod appender_tests;
 pub mod lease;
+pub mod lease_cache;
 pub mod proposals;
 pub mod watchers;

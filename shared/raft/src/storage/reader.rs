@@ -20,7 +20,7 @@ use crate::storage::point::{log_id, version};
 use crate::types::{Payload, TypeConfig};
 
 /// A batch of entries ends once it has reached this size.
-const MAX_BYTES: u64 = 4 << 20;
+const MAX_BYTES: u64 = 1 << 20;
 
 /// Reads entries by version. It caches its position, so sequential reads need no search.
 pub struct EntryReader {
@@ -101,8 +101,9 @@ impl EntryReader {
     ) -> Result<Vec<EntryOf<TypeConfig<R>>>, LogError> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for version in (from.0..to.0).map(Version) {
-            let (entry, length) =
-                self.read(version, |entry, position| Ok((raft_entry::<R>(entry, position)?, entry.header.length)))?;
+            let (entry, length) = self
+                .read(version, |entry, position| Ok((raft_entry::<R>(entry, position)?, entry.header.length)))
+                .inspect_err(|error| self.node.store.corruption_marker().record(error.kind(), error))?;
             entries.push(entry);
             bytes += length;
             if bytes >= max_bytes {

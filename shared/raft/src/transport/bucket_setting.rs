@@ -4,7 +4,6 @@
 //! the leader; the setting with the higher serial number wins. It is not a log entry, because a
 //! backup or a restored store must not inherit it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,20 +26,14 @@ impl From<RemoteSetting> for BucketSetting {
 
 /// Polls other nodes until this one stops. A failed poll is retried in the next round.
 pub async fn replicate_bucket_setting(raft: Raft, store: Arc<Store>, peers: Peers) {
-    let mut connections = BTreeMap::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let metrics = raft.metrics().borrow_watched().clone();
         let (own, leader) = (peers.sender, metrics.current_leader);
         let members = metrics.membership_config.nodes();
         let polled = members.filter(|(id, _)| **id != own && [Some(own), Some(**id)].contains(&leader));
-        connections = polled
-            .map(|(id, address)| (*id, address.0.clone()))
-            .filter_map(|node| {
-                Some((node.clone(), connections.remove(&node).or_else(|| peers.at(node.0, &node.1).ok())?))
-            })
-            .collect();
-        let polls = connections.values().map(|peer| peer.bucket_setting(POLL_INTERVAL));
+        let polled: Vec<_> = polled.filter_map(|(id, address)| peers.at(*id, &address.0).ok()).collect();
+        let polls = polled.iter().map(|peer| peer.bucket_setting(POLL_INTERVAL));
         let settings = join_all(polls).await.into_iter().flatten();
         let newest =
             settings.map(|BucketSetting { serial, url, options }| RemoteSetting { serial, url, options }).max();

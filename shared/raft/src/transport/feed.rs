@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{Term, Version};
 use maniac_log::{LogError, LogPoint};
-use maniac_store::StoreError;
+use maniac_store::{CheckpointImage, StoreError};
 use openraft_rt_tokio::TokioRuntime;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -50,7 +50,7 @@ impl Feed {
         }
     }
 
-    fn send_from(&self, FollowRequest { version, time_ms }: FollowRequest) -> Result<(), End> {
+    fn send_from(&self, FollowRequest { version, time_ms, with_history }: FollowRequest) -> Result<(), End> {
         let (store, log) = (&self.node.store, self.node.log());
         let mut last = Version(version);
         self.wait_for_commit_after(Version(version.saturating_sub(1)))?;
@@ -65,8 +65,13 @@ impl Feed {
             let is_busy = started.elapsed() < BATCH_DELAY / 2;
             // A store without pages has no checkpoint, but its log may create branches.
             if last == Version(0) && store.page_size() > 0 || last < log.start()? {
-                last = self.send_checkpoint()?;
-                continue;
+                last = match with_history {
+                    true => self.send_oldest_checkpoint()?,
+                    false => self.send_checkpoint(checkpoint(&self.node)?)?,
+                };
+                if last > Version(0) {
+                    continue;
+                }
             }
             let entries = match reader.committed::<TokioRuntime>(last) {
                 // The entries were purged after the check above.
@@ -92,11 +97,22 @@ impl Feed {
         Ok(())
     }
 
-    fn send_checkpoint(&self) -> Result<Version, End> {
-        let (version, image) = checkpoint(&self.node)?;
+    /// Sends the oldest checkpoint that the log continues, or none if the log is complete.
+    fn send_oldest_checkpoint(&self) -> Result<Version, End> {
+        let (log, purged) = (self.node.log(), self.node.purged()?.map_or(Version(0), |purged| purged.version));
+        // The term of the checkpoint's version must be known.
+        let min = log.start().map(|start| if start > purged { start.next() } else { purged })?;
+        if min == Version(0) {
+            return Ok(min);
+        }
+        let oldest = CheckpointImage::oldest(log, min)?.map(|image| (image.version(), Some(image)));
+        self.send_checkpoint(oldest.map_or_else(|| checkpoint(&self.node), Ok)?)
+    }
+
+    fn send_checkpoint(&self, (version, image): (Version, Option<CheckpointImage>)) -> Result<Version, End> {
         if let Some(image) = image {
             let mut ended = Ok(());
-            let sent = image.pieces(self.node.store.id(), &[], &mut |pack, bytes| {
+            let sent = image.pieces(self.node.log(), &[], &mut |pack, bytes| {
                 self.send(FeedMessage::of_checkpoint(pack, bytes)).map_err(|end| {
                     ended = Err(end);
                     StoreError::Interrupted { what: "sending a checkpoint" }

@@ -21,7 +21,7 @@ use super::peer::{Peer, Peers};
 use super::pipeline::Pipeline;
 use super::proto::{self, Empty, SnapshotHeader, TransferRequest};
 use super::reachability::Reachability;
-use super::{Config, NO_QUORUM, snapshot};
+use super::{Config, NO_QUORUM, PEER_TIMEOUT, snapshot};
 use crate::config::is_local;
 use crate::membership::Address;
 use crate::node::Node;
@@ -60,6 +60,11 @@ impl RaftNetworkFactory<Config> for Network {
             is_remote: !is_local(&address.0),
             pipeline: None,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, to: u64, address: &Address) -> Link {
+        let link = self.new_client(to, address).await;
+        Link { peer: link.peer.map(Peer::for_heartbeats), ..link }
     }
 }
 
@@ -125,7 +130,7 @@ impl RaftNetworkV2<Config> for Link {
         request: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        let response = self.peer()?.vote(proto::VoteRequest::new(&request), option.soft_ttl()).await;
+        let response = self.peer()?.vote(proto::VoteRequest::new(&request), option.soft_ttl().max(PEER_TIMEOUT)).await;
         response.and_then(proto::VoteResponse::validate).map_err(|status| failed(self.to, &status))
     }
 
@@ -134,7 +139,8 @@ impl RaftNetworkV2<Config> for Link {
         request: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        let response = self.peer()?.pre_vote(proto::VoteRequest::new(&request), option.soft_ttl()).await;
+        let response =
+            self.peer()?.pre_vote(proto::VoteRequest::new(&request), option.soft_ttl().max(PEER_TIMEOUT)).await;
         response.and_then(proto::VoteResponse::validate).map_err(|status| failed(self.to, &status))
     }
 
@@ -152,7 +158,7 @@ impl RaftNetworkV2<Config> for Link {
         }
         tracing::debug!(to = self.to, version, "sending snapshot");
         let header = SnapshotHeader::new(&vote, &snapshot.meta, snapshot.snapshot.is_none());
-        let sent = std::pin::pin!(snapshot::send(peer, self.node.store.id(), header, snapshot.snapshot));
+        let sent = std::pin::pin!(snapshot::send(peer, self.node.store.clone(), header, snapshot.snapshot));
         match select(sent, std::pin::pin!(cancel)).await {
             Either::Left((response, _)) => {
                 let response =
@@ -169,7 +175,7 @@ impl RaftNetworkV2<Config> for Link {
         request: TransferLeaderRequest<Config>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Config>, RPCError<Config>> {
-        let response = self.peer()?.transfer(TransferRequest::new(&request), option.soft_ttl()).await;
+        let response = self.peer()?.transfer(TransferRequest::new(&request), option.soft_ttl().max(PEER_TIMEOUT)).await;
         response.map(|Empty {}| Ok(())).map_err(|status| failed(self.to, &status))
     }
 }

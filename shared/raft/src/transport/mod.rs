@@ -9,11 +9,14 @@
 
 mod bucket_setting;
 mod commit_error;
+mod connection;
 mod convert;
 mod election_hold;
 mod feed;
 mod fragments;
+mod leasing;
 mod link;
+mod listener;
 mod pace;
 mod peer;
 mod pipeline;
@@ -30,11 +33,13 @@ pub mod tls;
 pub use bucket_setting::replicate_bucket_setting;
 pub use commit_error::{CommitError, NO_LEADER, NO_QUORUM};
 pub use convert::fuzz_messages;
+pub use leasing::Leasing;
 pub use link::Network;
+pub use listener::Listener;
 pub use pace::BatchPacer;
 pub use peer::{Identified, Peer, Peers, identify, unavailable};
 pub use proposer::Proposer;
-pub use proto::{ChangeKind, ChangeRequest, FeedMessage, FollowRequest, MemberState, Stage};
+pub use proto::{Candidate, ChangeKind, ChangeRequest, FeedMessage, FollowRequest, MemberState, Stage};
 pub use reachability::Reachability;
 pub use service::Service;
 
@@ -49,7 +54,7 @@ pub type Config = TypeConfig<TokioRuntime>;
 pub type Raft = openraft::Raft<Config, StateMachine<TokioRuntime>>;
 
 /// The protocol version. Increase it with any change that an older node could not handle.
-pub const PROTOCOL: &str = "5";
+pub const PROTOCOL: &str = "6";
 /// Larger entries are sent uncompressed, which bounds what a message may decompress to.
 const MAX_COMPRESSED: usize = 64 << 20;
 /// The limit of a message that is not sent in fragments, and of the compressed entries in any
@@ -61,9 +66,13 @@ pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// A peer that does not respond for this long is considered unreachable.
 pub const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the extra time allowed for a large message: one second per MiB.
+/// The keep-alive timeout of a connection on which a ping may queue behind megabytes of data.
+const BULK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns the extra time allowed for a large message: its duration at 1 Mbit/s. Several
+/// followers may share the leader's link.
 pub fn transfer_time(bytes: usize) -> Duration {
-    Duration::from_secs(bytes as u64 >> 20)
+    Duration::from_micros(bytes as u64 * 8)
 }
 
 /// Names of a request's headers.

@@ -1,17 +1,21 @@
 //! The gRPC client for a node.
 
+use std::collections::hash_map::{Entry, HashMap};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use maniac_base::{BranchId, Version};
 use maniac_log::{Durability, EntryCopy, StoreId};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::error::Elapsed;
-use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::commit_error::CommitError;
+use super::connection::{Connection, chain};
 use super::fragments::{Messages, join, split};
 use super::proto::node_client::NodeClient;
 use super::proto::{
@@ -19,55 +23,41 @@ use super::proto::{
     FollowRequest, Fragment, HasRequest, HeadRequest, HeadResponse, Identity, LeaseRequest, MemberState, PackList,
     ProposeRequest, SnapshotPiece, Stage, SyncLevel, TransferRequest, VoteRequest, VoteResponse,
 };
-use super::{KEEPALIVE_INTERVAL, MAX_MESSAGE, PEER_TIMEOUT, PROTOCOL, header};
-use crate::config::is_local;
+use super::tls::Tls;
+use super::{BULK_TIMEOUT, MAX_MESSAGE, PEER_TIMEOUT, PROTOCOL, header};
 use crate::leader::lease::LeaseGrant;
 use crate::runtime::blocking_if_large;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for a response beyond the timeout that the other side observes.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
+/// The same for a lease of the local node, which waits for other nodes' time slices and entries.
+const LOCAL_LEASE_MARGIN: Duration = Duration::from_secs(5);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Creates the connections from one node to the other members of its cluster.
+/// The connections from one node to the other members. All of its tasks share them, so that a vote
+/// needs no handshake.
 #[derive(Clone)]
 pub struct Peers {
-    pub store: StoreId,
-    pub cluster: u32,
+    store: StoreId,
+    cluster: u32,
     /// The id of this node.
     pub sender: u64,
-    pub tls: Option<ClientTlsConfig>,
+    pub tls: Option<Arc<Tls>>,
+    by_address: Arc<Mutex<HashMap<String, Peer>>>,
 }
 
-/// A connection to a node. It connects on first use and reconnects after a failure.
+/// The client of one node.
 #[derive(Clone)]
 pub struct Peer {
-    channel: Channel,
+    control: Arc<Connection>,
+    /// Entries and checkpoints use a second connection, where they delay no small message.
+    bulk: Arc<Connection>,
     /// The headers of every request; see raft.proto.
     headers: Vec<(&'static str, String)>,
 }
 
-fn channel(address: &str, tls: Option<&ClientTlsConfig>) -> Result<Channel, Status> {
-    let invalid = |error: tonic::transport::Error| Status::invalid_argument(format!("{address}: {}", chain(&error)));
-    if tls.is_none() && !is_local(address) {
-        return Err(Status::invalid_argument(format!(
-            "{address} is not on this machine, so the connection requires TLS, but this node has no certificate: \
-             set tls_cert, tls_key and tls_ca"
-        )));
-    }
-    let scheme = if tls.is_some() { "https" } else { "http" };
-    let endpoint = Endpoint::from_shared(format!("{scheme}://{address}")).map_err(invalid)?;
-    let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true);
-    let mut endpoint = endpoint.http2_keep_alive_interval(KEEPALIVE_INTERVAL).keep_alive_timeout(PEER_TIMEOUT);
-    if let Some(tls) = tls {
-        endpoint = endpoint.tls_config(tls.clone()).map_err(invalid)?;
-    }
-    Ok(endpoint.connect_lazy())
-}
-
-/// Formats an error with its chain of causes, since the innermost is often the useful one.
-fn chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let mut texts: Vec<String> = causes.map(ToString::to_string).collect();
-    texts.dedup();
-    texts.join(": ")
+fn client(connection: &Connection) -> NodeClient<Channel> {
+    NodeClient::new(connection.channel()).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE)
 }
 
 /// Replaces the message of a transport error with its chain of causes.
@@ -118,23 +108,51 @@ async fn final_version(
 }
 
 impl Peers {
+    pub fn new(store: StoreId, cluster: u32, sender: u64, tls: Option<Arc<Tls>>) -> Peers {
+        Peers { store, cluster, sender, tls, by_address: Arc::default() }
+    }
+
     pub fn at(&self, node: u64, address: &str) -> Result<Peer, Status> {
-        let mut peer = Peer::new(channel(address, self.tls.as_ref())?, self.store, node);
+        let peer = match self.by_address.lock().entry(address.to_owned()) {
+            Entry::Occupied(entry) => entry.get().clone(),
+            Entry::Vacant(entry) => entry.insert(Peer::tcp(address, self.tls.as_ref())?).clone(),
+        };
+        let mut peer = peer.addressed_to(self.store, node);
         peer.headers.extend([(header::CLUSTER, self.cluster.to_string()), (header::SENDER, self.sender.to_string())]);
         Ok(peer)
     }
 }
 
 impl Peer {
-    fn new(channel: Channel, store: StoreId, node: u64) -> Peer {
-        Peer { channel, headers: vec![(header::STORE, format!("{:032x}", store.0)), (header::NODE, node.to_string())] }
+    fn tcp(address: &str, tls: Option<&Arc<Tls>>) -> Result<Peer, Status> {
+        Ok(Peer {
+            control: Connection::tcp(address, tls, PEER_TIMEOUT)?,
+            bulk: Connection::tcp(address, tls, BULK_TIMEOUT)?,
+            headers: Vec::new(),
+        })
+    }
+
+    fn addressed_to(self, store: StoreId, node: u64) -> Peer {
+        Peer { headers: vec![(header::STORE, format!("{:032x}", store.0)), (header::NODE, node.to_string())], ..self }
     }
 
     /// Connects to the process that runs a node on this machine.
     pub async fn on_socket(socket: &Path, store: StoreId, node: u64) -> Result<Peer, Status> {
-        let unavailable = |error: tonic::transport::Error| Status::unavailable(chain(&error));
-        let endpoint = Endpoint::from_shared(format!("unix:{}", socket.display())).map_err(unavailable)?;
-        Ok(Peer::new(endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await.map_err(unavailable)?, store, node))
+        let control = Connection::unix(socket).await?;
+        Ok(Peer { bulk: control.clone(), control, headers: Vec::new() }.addressed_to(store, node))
+    }
+
+    /// Returns a client whose append requests do not queue behind entries.
+    pub fn for_heartbeats(self) -> Peer {
+        Peer { bulk: self.control.clone(), ..self }
+    }
+
+    /// Like `nodes`, and also maintains the second connection. A new leader must find that one open,
+    /// and its own timeout is too long to notice a partition.
+    pub async fn probe(self) -> Result<Vec<MemberState>, Status> {
+        let view = self.nodes(PEER_TIMEOUT).await.inspect_err(|_| self.bulk.reset())?;
+        drop(tokio::spawn(async move { unary(BULK_TIMEOUT, client(&self.bulk).nodes(self.request(Empty {}))).await }));
+        Ok(view)
     }
 
     /// Commits an entry through the local node, and reports the intermediate stages to `notify`.
@@ -148,9 +166,9 @@ impl Peer {
         let (entry, level) =
             (blocking_if_large(entry.bytes().len(), || entry.bytes().to_vec()), SyncLevel::of(durability));
         let request = self.request(split(CommitRequest { entry, timeout_ms: within.as_millis() as u64, level }));
-        let decide = async { final_version(messages(self.client().commit(request).await)?, notify).await };
+        let decide = async { final_version(messages(client(&self.control).commit(request).await)?, notify).await };
         // Wait a little longer than the node, whose error is more specific than a timeout.
-        let decided = tokio::time::timeout(within + CONNECT_TIMEOUT, decide).await;
+        let decided = tokio::time::timeout(within + RESPONSE_MARGIN, decide).await;
         Ok(decided.map_err(timed_out)??)
     }
 
@@ -165,14 +183,14 @@ impl Peer {
             entry: blocking_if_large(entry.bytes().len(), || entry.bytes().to_vec()),
             level: SyncLevel::of(durability),
         };
-        let progress = messages(self.client().propose(self.request(split(proposal))).await)?;
+        let progress = messages(client(&self.bulk).propose(self.request(split(proposal))).await)?;
         let version = final_version(progress, |_, version| on_acknowledged(version)).await?;
         Ok((version > Version(0)).then_some(version))
     }
 
     /// Returns the leader's committed version, optionally confirmed by a quorum.
     pub async fn leader_head(&self, confirmed: bool, within: Duration) -> Result<HeadResponse, Status> {
-        unary(within, self.client().leader_head(self.request(HeadRequest { confirmed }))).await
+        unary(within, client(&self.control).leader_head(self.request(HeadRequest { confirmed }))).await
     }
 
     /// Requests a branch's write lease for `node`, or for the receiving node if `node` is `None`.
@@ -185,87 +203,86 @@ impl Peer {
         let acquire = async {
             let request = LeaseRequest { branch: branch.0, node, timeout_ms: timeout.as_millis() as u64 };
             let mut responses: Messages<HeadResponse> =
-                messages(self.client().lease(self.request(split(request))).await)?;
-            let head = responses.try_next().await?;
-            Ok(head.map(|head| LeaseGrant { lease: Box::new(responses), written: Version(head.version) }))
+                messages(client(&self.control).lease(self.request(split(request))).await)?;
+            let Some(head) = responses.try_next().await? else { return Ok(None) };
+            let responses = Arc::new(tokio::sync::Mutex::new(responses));
+            let lease = Box::new(responses.clone());
+            let contended = Box::pin(async move { drop(responses.lock().await.next().await) });
+            Ok(Some(LeaseGrant { lease, written: Version(head.version), contended }))
         };
-        tokio::time::timeout(timeout.saturating_add(CONNECT_TIMEOUT), acquire).await.map_err(timed_out)?
+        let margin = if node.is_some() { RESPONSE_MARGIN } else { LOCAL_LEASE_MARGIN };
+        tokio::time::timeout(timeout.saturating_add(margin), acquire).await.map_err(timed_out)?
     }
 
     /// Returns the cluster's members as the node sees them.
     pub async fn nodes(&self, within: Duration) -> Result<Vec<MemberState>, Status> {
-        Ok(unary(within, self.client().nodes(self.request(Empty {}))).await?.nodes)
+        Ok(unary(within, client(&self.control).nodes(self.request(Empty {}))).await?.nodes)
     }
 
-    /// Changes the cluster through the Unix socket of its leader, which limits the time.
+    /// Changes the cluster. The leader limits the time.
     pub async fn change(&self, change: ChangeRequest) -> Result<(), Status> {
-        self.client().change(self.request(change)).await.map(drop)
+        client(&self.control).change(self.request(change)).await.map(drop).map_err(with_causes)
     }
 
     /// Streams the committed data after a read replica's position.
     pub async fn follow(&self, since: FollowRequest) -> Result<Messages<FeedMessage>, Status> {
-        messages(self.client().follow(self.request(split(since))).await)
+        messages(client(&self.bulk).follow(self.request(split(since))).await)
     }
 
     /// Waits until the node stops or its process exits.
-    pub async fn wait_for_exit(&self) {
+    pub async fn wait_for_exit(self) {
         // The node never responds, so the call ends only when the connection breaks.
-        let _ = self.client().attend(self.request(Empty {})).await;
+        let _ = client(&self.control).attend(self.request(Empty {})).await;
     }
 
     pub async fn vote(&self, request: VoteRequest, within: Duration) -> Result<VoteResponse, Status> {
-        unary(within, self.client().vote(self.request(request))).await
+        unary(within, client(&self.control).vote(self.request(request))).await
     }
 
     pub async fn pre_vote(&self, request: VoteRequest, within: Duration) -> Result<VoteResponse, Status> {
-        unary(within, self.client().pre_vote(self.request(request))).await
+        unary(within, client(&self.control).pre_vote(self.request(request))).await
     }
 
     pub async fn transfer(&self, request: TransferRequest, within: Duration) -> Result<Empty, Status> {
-        unary(within, self.client().transfer(self.request(request))).await
+        unary(within, client(&self.control).transfer(self.request(request))).await
     }
 
     pub async fn hold_elections(&self, within: Duration) -> Result<Empty, Status> {
-        unary(within, self.client().hold(self.request(Empty {}))).await
+        unary(within, client(&self.control).hold(self.request(Empty {}))).await
     }
 
     pub async fn head(&self, confirmed: bool, within: Duration) -> Result<HeadResponse, Status> {
-        unary(within, self.client().head(self.request(HeadRequest { confirmed }))).await
+        unary(within, client(&self.control).head(self.request(HeadRequest { confirmed }))).await
     }
 
     pub async fn has_version(&self, branch: BranchId, at: Version, within: Duration) -> Result<Empty, Status> {
-        unary(within, self.client().has(self.request(HasRequest { branch: branch.0, version: at.0 }))).await
+        unary(within, client(&self.control).has(self.request(HasRequest { branch: branch.0, version: at.0 }))).await
     }
 
     pub async fn identity(&self, within: Duration) -> Result<Identity, Status> {
-        unary(within, self.client().identify(self.request(Empty {}))).await
+        unary(within, client(&self.control).identify(self.request(Empty {}))).await
     }
 
     pub async fn bucket_setting(&self, within: Duration) -> Result<BucketSetting, Status> {
-        unary(within, self.client().bucket(self.request(Empty {}))).await
+        unary(within, client(&self.control).bucket(self.request(Empty {}))).await
     }
 
     pub async fn packs(&self) -> Result<PackList, Status> {
-        unary(Duration::MAX, self.client().packs(self.request(Empty {}))).await
+        unary(Duration::MAX, client(&self.control).packs(self.request(Empty {}))).await
     }
 
     pub async fn send_snapshot(
         &self,
         pieces: impl Stream<Item = SnapshotPiece> + Send + 'static,
     ) -> Result<VoteResponse, Status> {
-        self.client().checkpoint(self.request(pieces)).await.map(Response::into_inner).map_err(with_causes)
+        client(&self.bulk).checkpoint(self.request(pieces)).await.map(Response::into_inner).map_err(with_causes)
     }
 
     pub async fn append(
         &self,
         requests: impl Stream<Item = AppendRequest> + Send + 'static,
     ) -> Result<Messages<AppendResponse>, Status> {
-        messages(self.client().append(self.request(requests.flat_map(split))).await)
-    }
-
-    fn client(&self) -> NodeClient<Channel> {
-        let client = NodeClient::new(self.channel.clone());
-        client.max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE)
+        messages(client(&self.bulk).append(self.request(requests.flat_map(split))).await)
     }
 
     fn request<T>(&self, body: T) -> Request<T> {
@@ -281,16 +298,17 @@ impl Peer {
 /// A connection to a node, and the identity that the node reported.
 pub struct Identified {
     pub peer: Peer,
+    pub node: u64,
     pub store: StoreId,
     pub cluster: u32,
     pub key_file: Option<Vec<u8>>,
 }
 
 /// Connects to the node at `address` without knowing its id or its store.
-pub async fn identify(address: &str, tls: Option<&ClientTlsConfig>) -> Result<Identified, Status> {
-    let peer = Peer { channel: channel(address, tls)?, headers: Vec::new() };
-    let Identity { store, node, key_file, cluster } = peer.identity(CONNECT_TIMEOUT * 5).await?;
+pub async fn identify(address: &str, tls: Option<&Arc<Tls>>) -> Result<Identified, Status> {
+    let peer = Peer::tcp(address, tls)?;
+    let Identity { store, node, key_file, cluster } = peer.identity(IDENTIFY_TIMEOUT).await?;
     let store = store.try_into().map_err(|_| Status::internal("the node sent an invalid store id"))?;
     let store = StoreId(u128::from_be_bytes(store));
-    Ok(Identified { peer: Peer::new(peer.channel, store, node), store, cluster, key_file })
+    Ok(Identified { peer: peer.addressed_to(store, node), node, store, cluster, key_file })
 }

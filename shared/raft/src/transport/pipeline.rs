@@ -26,6 +26,9 @@ use crate::storage::point::{LogId, version};
 
 /// The maximum number of batches in flight. Further entries accumulate for the next batch.
 const WINDOW: usize = 3;
+/// The window after a round trip of more than `SLOW_ROUND_TRIP`, also through a local tunnel.
+const DISTANT_WINDOW: usize = 8;
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(30);
 /// The window while writers wait only for receipts, not for an fsync.
 const WIDE_WINDOW: usize = 32;
 /// How long a batch that no commit is waiting for is delayed for the next request.
@@ -51,6 +54,8 @@ pub struct Pipeline {
     /// The follower is on another machine. Over loopback the CPU is the bottleneck, so neither
     /// pipelining nor compression helps.
     is_remote: bool,
+    /// The time that the last response took.
+    round_trip: Duration,
     /// When the follower last responded quickly for entries that were committed without it.
     spare_since: Option<Instant>,
 }
@@ -80,6 +85,7 @@ impl Pipeline {
             node,
             pace,
             is_remote,
+            round_trip: Duration::ZERO,
             spare_since: None,
         }
     }
@@ -89,6 +95,7 @@ impl Pipeline {
         match () {
             () if self.spare_since.is_some() => 1,
             () if self.in_flight.iter().any(|sent| sent.wants_receipt) => WIDE_WINDOW,
+            () if self.round_trip > SLOW_ROUND_TRIP => DISTANT_WINDOW,
             () if self.is_remote => WINDOW,
             () => 1,
         }
@@ -139,6 +146,7 @@ impl Pipeline {
         };
         let response = response.map_err(timed_out)??.ok_or_else(stopped)?;
         let Sent { previous, last, at, .. } = self.in_flight.pop_front().expect("a batch is in flight");
+        self.round_trip = at.elapsed();
         if last != previous {
             let was_spare = last.is_some_and(|last| version(last.index) <= self.node.store.head());
             self.spare_since = (was_spare && at.elapsed() < FAST_ROUND_TRIP).then(Instant::now);

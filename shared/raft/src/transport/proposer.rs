@@ -1,6 +1,5 @@
-//! Routes commits, leases and reads to the current leader, which may be this node.
+//! Routes commits and reads to the current leader, which may be this node.
 
-use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::{Either, select};
 use maniac_base::{BranchId, Term, Version};
 use maniac_log::{Durability, EntryCopy};
-use maniac_store::{Lease, Store};
+use maniac_store::Store;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, LogIdOptionExt, ReadPolicy};
 use openraft_rt_tokio::TokioRuntime;
@@ -19,10 +18,10 @@ use tonic::{Code, Status};
 use super::Raft;
 use super::commit_error::{CommitError, NO_LEADER, NO_QUORUM, REFUSED, not_a_member};
 use super::election_hold::{ElectionHold, LARGE_ENTRY};
-use super::peer::{Peer, Peers, unavailable};
+use super::peer::{Peers, unavailable};
 use super::proto::{Empty, HeadResponse, MemberState};
 use super::reachability::Reachability;
-use crate::leader::lease::{LeaseGrant, Leases};
+use crate::health::Health;
 use crate::leader::proposals::Proposals;
 use crate::membership::Address;
 use crate::node::Node;
@@ -42,32 +41,28 @@ struct Shared {
     node: Arc<Node>,
     raft: Raft,
     proposals: Arc<Proposals<TokioRuntime>>,
-    leases: Leases,
+    health: Health,
     election_hold: ElectionHold,
     /// The time of the last AppendEntries request from a leader.
     last_contact: Mutex<Instant>,
     reachability: Arc<Reachability>,
     peers: Peers,
-    /// Connections to other nodes, by their ids and addresses.
-    connections: Mutex<HashMap<(u64, String), Peer>>,
 }
 
 impl Proposer {
     pub fn new(id: u64, node: Arc<Node>, raft: Raft, peers: Peers, reachability: Arc<Reachability>) -> Proposer {
         let (store, proposals) = (node.store.clone(), Proposals::new(node.clone(), raft.clone()));
-        let (leases, last_contact, connections) = (Leases::default(), Mutex::new(Instant::now()), Mutex::default());
         Proposer(Arc::new(Shared {
+            health: Health::new(store.clone()),
             reachability,
             id,
             store,
             node,
             raft,
             proposals,
-            leases,
             election_hold: ElectionHold::default(),
-            last_contact,
+            last_contact: Mutex::new(Instant::now()),
             peers,
-            connections,
         }))
     }
 
@@ -102,7 +97,7 @@ impl Proposer {
             // one of the version from the previous attempt.
             durability = Durability::Full;
             let term = entry.header().term.0;
-            if term > 0 && self.0.raft.metrics().borrow_watched().current_term > term {
+            if term > 0 && self.term() > term {
                 let failure = CommitError::rejected("another node leads the cluster now");
                 return Err(CommitError { is_in_doubt: in_doubt_error.is_some(), ..failure });
             }
@@ -130,12 +125,12 @@ impl Proposer {
         // The writer continues only after the entry is replicated back to this node, so the leader
         // must not delay it.
         let durability = if durability == Durability::Off { Durability::Normal } else { durability };
-        self.while_leads(leader, self.connection(leader, &address)?.propose(entry, durability, on_acknowledged)).await
+        self.while_leads(leader, self.0.peers.at(leader, &address)?.propose(entry, durability, on_acknowledged)).await
     }
 
     /// Awaits a leader's response, but fails as soon as another leader is elected. A frozen leader
     /// would otherwise block the caller until the connection times out.
-    async fn while_leads<T>(
+    pub async fn while_leads<T>(
         &self,
         leader: u64,
         response: impl Future<Output = Result<T, Status>>,
@@ -183,12 +178,12 @@ impl Proposer {
     }
 
     /// Fails if this node is not in its own membership.
-    fn check_member(&self) -> Result<(), Status> {
+    pub fn check_member(&self) -> Result<(), Status> {
         let members = self.0.raft.metrics().borrow_watched().membership_config.clone();
         members.get_node(&self.0.id).map(drop).ok_or_else(|| not_a_member(self.0.id))
     }
 
-    fn leader(&self) -> Option<(u64, String)> {
+    pub fn leader(&self) -> Option<(u64, String)> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader?;
@@ -208,7 +203,7 @@ impl Proposer {
         match leader == self.0.id {
             true => self.head(confirmed).await,
             false => {
-                self.while_leads(leader, self.connection(leader, &address)?.head(confirmed, REQUEST_TIMEOUT)).await
+                self.while_leads(leader, self.0.peers.at(leader, &address)?.head(confirmed, REQUEST_TIMEOUT)).await
             }
         }
     }
@@ -231,56 +226,29 @@ impl Proposer {
         Ok(HeadResponse { version: committed.0 })
     }
 
-    /// Acquires a branch's write lease without waiting, if this node is the leader and it is free.
-    pub fn try_lease(&self, branch: BranchId) -> Option<LeaseGrant> {
-        // A leader that has removed itself stays in office briefly.
-        let may_grant = self.leads() && self.check_member().is_ok() && self.0.proposals.has_quorum();
-        may_grant.then(|| self.0.leases.try_take(branch, self.0.id))?.map(|lease| self.grant(lease))
+    /// Returns true if this follower's links with its leader seem to work in both directions.
+    pub fn is_in_contact_with(&self, leader: u64) -> bool {
+        self.0.last_contact.lock().elapsed() < Duration::from_millis(self.0.raft.config().election_timeout_max)
+            && !self.0.reachability.is_unreachable(leader)
     }
 
-    /// Acquires a branch's write lease for this node, or grants it to node `other` as the leader.
-    pub async fn lease(
-        &self,
-        branch: BranchId,
-        other: Option<u64>,
-        busy_timeout: Duration,
-    ) -> Result<Option<LeaseGrant>, Status> {
-        if other.is_none() {
-            self.check_member()?;
-        }
-        match self.leader() {
-            Some((leader, _)) if leader == self.0.id && !self.0.proposals.has_quorum() => {
-                Err(Status::unavailable(NO_QUORUM))
-            }
-            Some((leader, _)) if leader == self.0.id && other.is_some_and(|id| self.has_lost_contact_with(id)) => {
-                Err(Status::unavailable("the leader cannot reach this node: check its address and its firewall"))
-            }
-            Some((leader, _)) if leader == self.0.id => Ok(self
-                .0
-                .leases
-                .take(branch, other.unwrap_or(leader), busy_timeout)
-                .await
-                .map(|lease| self.grant(lease))),
-            Some((leader, address)) if other.is_none() => {
-                let peer = self.connection(leader, &address)?;
-                let request = self.while_leads(leader, peer.lease(branch, Some(self.0.id), busy_timeout));
-                if self.0.last_contact.lock().elapsed()
-                    < Duration::from_millis(self.0.raft.config().election_timeout_max)
-                    && !self.0.reachability.is_unreachable(leader)
-                {
-                    return request.await;
-                }
-                // The leader seems to be down. Do not wait longer than SQLite's busy handler
-                // allows.
-                let silent = |_| Status::unavailable(format!("node {leader} is not responding at {address}"));
-                tokio::time::timeout(busy_timeout, request).await.map_err(silent)?
-            }
-            _ => Err(Status::unavailable(NO_LEADER)),
-        }
+    /// Waits until this node's log reaches `version`. Returns false after the deadline.
+    pub async fn receives(&self, version: Version, deadline: Instant) -> bool {
+        let mut received = self.0.node.appender.received.subscribe();
+        let arrived = received.wait_for(|_| self.0.store.last_written() >= version);
+        tokio::time::timeout_at(deadline.into(), arrived).await.is_ok()
     }
 
-    fn grant(&self, lease: Lease) -> LeaseGrant {
-        LeaseGrant { lease, written: self.0.store.last_written() }
+    pub fn term(&self) -> u64 {
+        self.0.raft.metrics().borrow_watched().current_term
+    }
+
+    pub fn peers(&self) -> &Peers {
+        &self.0.peers
+    }
+
+    pub fn health(&self) -> &Health {
+        &self.0.health
     }
 
     /// Returns the cluster's members, ordered by id.
@@ -303,7 +271,12 @@ impl Proposer {
                 }
                 () => last_contact.map(|last_contact| last_contact.elapsed()),
             };
+            let report = is_here.then(|| self.0.health.report.lock());
             MemberState {
+                problem: report
+                    .as_ref()
+                    .map_or_else(|| self.0.reachability.probe_error(*id), |report| report.problem()),
+                certificate_expiry: report.and_then(|report| report.certificate_expiry),
                 id: *id,
                 address: address.clone(),
                 role: role.into(),
@@ -341,7 +314,7 @@ impl Proposer {
                 () if is_here => self.has_version(branch, at).await,
                 // The node will receive the version with the log.
                 () if is_new && is_behind && version >= Some(purged) => continue,
-                () => self.connection(id, &address)?.has_version(branch, at, REQUEST_TIMEOUT / 2).await,
+                () => self.0.peers.at(id, &address)?.has_version(branch, at, REQUEST_TIMEOUT / 2).await,
             };
             let (code, reason) = match has {
                 // A lagging node may receive the version soon, so the caller can retry.
@@ -367,21 +340,6 @@ impl Proposer {
         if has { Ok(Empty {}) } else { Err(Status::not_found("this node does not have the version")) }
     }
 
-    /// Checks that node `id` of this cluster responds at `address`.
-    pub async fn probe(&self, id: u64, address: &str) -> Result<(), Status> {
-        self.0.peers.at(id, address)?.identity(REQUEST_TIMEOUT).await.map(drop)
-    }
-
-    fn connection(&self, id: u64, address: &str) -> Result<Peer, Status> {
-        let mut connections = self.0.connections.lock();
-        if let Some(peer) = connections.get(&(id, address.to_owned())) {
-            return Ok(peer.clone());
-        }
-        let peer = self.0.peers.at(id, address)?;
-        connections.insert((id, address.to_owned()), peer.clone());
-        Ok(peer)
-    }
-
     /// Commits an entry. Returns `None` if this node is not the leader.
     pub async fn commit_as_leader(
         &self,
@@ -397,7 +355,7 @@ impl Proposer {
         if entry.bytes().len() > LARGE_ENTRY {
             let others = self.nodes().into_iter().filter(|node| !node.is_here);
             let (peers, this): (Vec<_>, _) =
-                (others.filter_map(|node| self.connection(node.id, &node.address).ok()).collect(), self.clone());
+                (others.filter_map(|node| self.0.peers.at(node.id, &node.address).ok()).collect(), self.clone());
             hold.spawn(async move {
                 while this.leads() {
                     this.election_hold().signal(&peers).await;

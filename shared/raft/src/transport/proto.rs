@@ -267,6 +267,27 @@ pub struct Identity {
     #[prost(uint32, tag = "4")]
     pub cluster: u32,
 }
+/// A node that has neither founded nor joined its cluster. It answers every request with
+/// `UNAVAILABLE`, and with this message as the details of that status.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct Candidate {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The node's store has a version.
+    #[prost(bool, tag = "3")]
+    pub has_data: bool,
+    /// The setting `members`, as `name=address`, ordered by name.
+    #[prost(string, repeated, tag = "4")]
+    pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "5")]
+    pub seed: ::core::option::Option<::prost::alloc::string::String>,
+    /// The id of the master key of an encrypted store.
+    #[prost(string, optional, tag = "6")]
+    pub key_id: ::core::option::Option<::prost::alloc::string::String>,
+}
 /// A member of the cluster, as the responding node sees it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -297,6 +318,12 @@ pub struct MemberState {
     /// The member has not answered the last probe of the responding node.
     #[prost(bool, tag = "8")]
     pub is_unreachable: bool,
+    /// The reason why the responding node is unhealthy, or why it cannot reach another member.
+    #[prost(string, optional, tag = "9")]
+    pub problem: ::core::option::Option<::prost::alloc::string::String>,
+    /// When the certificate of the responding node expires, in seconds since the Unix epoch.
+    #[prost(uint64, optional, tag = "10")]
+    pub certificate_expiry: ::core::option::Option<u64>,
 }
 /// The members of the cluster, ordered by id.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -328,6 +355,9 @@ pub struct FollowRequest {
     /// The commit time of that version. A different time on the node reveals a diverged history.
     #[prost(int64, tag = "2")]
     pub time_ms: i64,
+    /// If the replica needs a checkpoint, it gets the oldest one instead of the newest.
+    #[prost(bool, tag = "3")]
+    pub with_history: bool,
 }
 /// Committed data for a read replica. One field is set.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -360,6 +390,8 @@ pub enum ChangeKind {
     Remove = 3,
     /// Makes a voter the leader.
     TransferLeader = 4,
+    /// Like `ADD_VOTER`, but first removes other nodes that have the same address.
+    Admit = 5,
 }
 impl ChangeKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -373,6 +405,7 @@ impl ChangeKind {
             Self::Promote => "PROMOTE",
             Self::Remove => "REMOVE",
             Self::TransferLeader => "TRANSFER_LEADER",
+            Self::Admit => "ADMIT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -383,6 +416,7 @@ impl ChangeKind {
             "PROMOTE" => Some(Self::Promote),
             "REMOVE" => Some(Self::Remove),
             "TRANSFER_LEADER" => Some(Self::TransferLeader),
+            "ADMIT" => Some(Self::Admit),
             _ => None,
         }
     }
@@ -674,6 +708,7 @@ pub mod node_client {
         }
         /// Acquires the write lease of a branch: one `LeaseRequest`, then one `HeadResponse` with the end
         /// of the leader's log, or none on timeout. The lease lasts until the client closes the stream.
+        /// A second `HeadResponse` tells the holder that another node is waiting.
         pub async fn lease(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Fragment>,
@@ -763,7 +798,7 @@ pub mod node_client {
             req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Nodes"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes the membership or the leader. Only the Unix socket accepts this request.
+        /// Changes the membership or the leader. A follower forwards the request of a local process.
         /// `INVALID_ARGUMENT` means that the request is wrong for this cluster.
         pub async fn change(
             &mut self,
@@ -794,7 +829,7 @@ pub mod node_client {
             req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Bucket"));
             self.inner.unary(req, path, codec).await
         }
-        /// Never responds. A standby process learns from the broken connection that the node has stopped.
+        /// Never responds. A local process learns from the broken connection that the node has stopped.
         pub async fn attend(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
@@ -909,6 +944,7 @@ pub mod node_server {
             + 'static;
         /// Acquires the write lease of a branch: one `LeaseRequest`, then one `HeadResponse` with the end
         /// of the leader's log, or none on timeout. The lease lasts until the client closes the stream.
+        /// A second `HeadResponse` tells the holder that another node is waiting.
         async fn lease(
             self: std::sync::Arc<Self>,
             request: tonic::Request<tonic::Streaming<super::Fragment>>,
@@ -938,7 +974,7 @@ pub mod node_server {
             self: std::sync::Arc<Self>,
             request: tonic::Request<super::Empty>,
         ) -> std::result::Result<tonic::Response<super::MemberStates>, tonic::Status>;
-        /// Changes the membership or the leader. Only the Unix socket accepts this request.
+        /// Changes the membership or the leader. A follower forwards the request of a local process.
         /// `INVALID_ARGUMENT` means that the request is wrong for this cluster.
         async fn change(
             self: std::sync::Arc<Self>,
@@ -949,7 +985,7 @@ pub mod node_server {
             self: std::sync::Arc<Self>,
             request: tonic::Request<super::Empty>,
         ) -> std::result::Result<tonic::Response<super::BucketSetting>, tonic::Status>;
-        /// Never responds. A standby process learns from the broken connection that the node has stopped.
+        /// Never responds. A local process learns from the broken connection that the node has stopped.
         async fn attend(
             self: std::sync::Arc<Self>,
             request: tonic::Request<super::Empty>,

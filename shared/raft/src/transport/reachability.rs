@@ -22,11 +22,16 @@ type Views = BTreeMap<u64, Vec<MemberState>>;
 pub struct Reachability {
     /// A link that has been silent for this long has failed.
     max_silence: Duration,
-    unreachable: Mutex<BTreeSet<u64>>,
+    /// The error of each failed probe.
+    unreachable: Mutex<BTreeMap<u64, String>>,
+    /// The nodes that report that they cannot reach this one.
+    one_way: Mutex<BTreeSet<u64>>,
     /// The start of the first of the consecutive rounds in which this follower could not write.
     cut_off_at: Mutex<Option<Instant>>,
     /// The number of consecutive rounds in which this leader has heard from no majority.
     rounds_isolated: AtomicU64,
+    /// The slowest answer in each of the last two rounds.
+    round_trips: Mutex<[Duration; 2]>,
 }
 
 impl Reachability {
@@ -35,13 +40,28 @@ impl Reachability {
         Reachability {
             max_silence,
             unreachable: Mutex::default(),
+            one_way: Mutex::default(),
             cut_off_at: Mutex::default(),
+            round_trips: Mutex::default(),
             rounds_isolated: AtomicU64::new(0),
         }
     }
 
+    /// Returns the round-trip time to the farthest node that answers.
+    pub fn round_trip(&self) -> Duration {
+        self.round_trips.lock().into_iter().min().unwrap_or_default()
+    }
+
+    pub fn is_unreachable_from(&self, node: u64) -> bool {
+        self.one_way.lock().contains(&node)
+    }
+
     pub fn is_unreachable(&self, node: u64) -> bool {
-        self.unreachable.lock().contains(&node)
+        self.unreachable.lock().contains_key(&node)
+    }
+
+    pub fn probe_error(&self, node: u64) -> Option<String> {
+        self.unreachable.lock().get(&node).cloned()
     }
 
     /// Returns true if this leader must stop sending. Its heartbeats may still arrive, and would
@@ -64,37 +84,38 @@ impl Reachability {
     /// Probes the other `members` until the node stops. Calls `transfer` with a successor if this
     /// node leads, and most voters have been unable to connect to it for a while.
     pub async fn probe(&self, peers: &Peers, members: impl Fn() -> Vec<MemberState>, transfer: impl Fn(u64)) {
-        let (mut connections, mut rounds_unreachable) = (BTreeMap::new(), 0);
+        let mut rounds_unreachable = 0;
         loop {
             tokio::time::sleep(KEEPALIVE_INTERVAL).await;
-            let (started, mut kept) = (Instant::now(), std::mem::take(&mut connections));
-            let probes =
-                members().into_iter().filter(|node| !node.is_here).map(|MemberState { id, address, .. }| {
-                    let peer = kept.remove(&(id, address.clone())).map_or_else(|| peers.at(id, &address), Ok);
-                    async move {
-                        let answer = match peer {
-                            Ok(peer) => peer.nodes(PEER_TIMEOUT).await.map(|view| (peer, view)),
-                            Err(status) => Err(status),
-                        };
-                        (id, address, answer)
-                    }
-                });
-            let (mut views, mut unreachable) = (Views::new(), BTreeSet::new());
+            let started = Instant::now();
+            let others = members().into_iter().filter(|node| !node.is_here);
+            let probes = others.map(|MemberState { id, address, .. }| async move {
+                let answer =
+                    async { peers.at(id, &address)?.probe().await }.await.map(|view| (started.elapsed(), view));
+                (id, address, answer)
+            });
+            let mut slowest = Duration::ZERO;
+            let (mut views, mut unreachable) = (Views::new(), BTreeMap::new());
             for (node, address, answer) in join_all(probes).await {
                 match answer {
-                    Ok((peer, view)) => {
-                        connections.insert((node, address), peer);
+                    Ok((round_trip, view)) => {
+                        slowest = slowest.max(round_trip);
                         views.insert(node, view);
                     }
                     Err(status) => {
                         if !self.is_unreachable(node) {
                             tracing::warn!(node, address, error = status.message(), "cannot reach a node");
                         }
-                        unreachable.insert(node);
+                        unreachable
+                            .insert(node, format!("node {node} cannot be reached at {address}: {}", status.message()));
                     }
                 }
             }
             *self.unreachable.lock() = unreachable;
+            let [_, previous] = *self.round_trips.lock();
+            *self.round_trips.lock() = [previous, slowest];
+            let misses_this = |id: &u64| views[id].iter().any(|node| node.id == peers.sender && node.is_unreachable);
+            *self.one_way.lock() = views.keys().copied().filter(misses_this).collect();
             let own = members();
             let leads = is_view_of_leader(&own);
             let is_isolated = leads && !is_majority(&own, |node| self.is_live(node) || views.contains_key(&node.id));

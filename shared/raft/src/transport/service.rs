@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either, ready, select};
+use futures_util::future::{BoxFuture, Either, pending, ready, select};
 use futures_util::stream::{self, once, unfold};
 use futures_util::{StreamExt, TryStreamExt};
 use http::HeaderMap;
@@ -27,17 +27,19 @@ use super::commit_error::not_a_member;
 use super::convert::parse_entry;
 use super::feed::Feed;
 use super::fragments::{Messages, join, split_all};
+use super::leasing::Leasing;
 use super::pace::BatchPacer;
 use super::peer::unavailable;
 use super::proposer::Proposer;
 use super::proto::node_server::{self, NodeServer};
 use super::proto::{
-    AppendRequest, AppendResponse, BucketSetting, ChangeRequest, CommitProgress, CommitRequest, Empty, FeedMessage,
-    FollowRequest, Fragment, HasRequest, HeadRequest, HeadResponse, Identity, LeaseRequest, MemberStates, PackList,
-    ProposeRequest, SnapshotPiece, Stage, TransferRequest, VoteRequest, VoteResponse,
+    AppendRequest, AppendResponse, BucketSetting, ChangeKind, ChangeRequest, CommitProgress, CommitRequest, Empty,
+    FeedMessage, FollowRequest, Fragment, HasRequest, HeadRequest, HeadResponse, Identity, LeaseRequest, MemberStates,
+    PackList, ProposeRequest, SnapshotPiece, Stage, TransferRequest, VoteRequest, VoteResponse,
 };
-use super::{Config, KEEPALIVE_INTERVAL, MAX_MESSAGE, PROTOCOL, Raft, header, snapshot};
+use super::{Config, MAX_MESSAGE, PROTOCOL, Raft, header, snapshot};
 use crate::election;
+use crate::leader::lease::LeaseGrant;
 use crate::node::Node;
 use crate::runtime::blocking_if_large;
 
@@ -55,8 +57,9 @@ pub struct Service {
     is_local: bool,
 }
 
-/// Applies an operator's change to the running node of a store. It blocks.
-type ApplyChange = fn(&Store, &ChangeRequest) -> Result<(), StoreError>;
+/// Applies an operator's change to the running node of a store. It blocks. The flag permits
+/// forwarding the change to the leader.
+type ApplyChange = fn(&Store, &ChangeRequest, bool) -> Result<(), StoreError>;
 
 struct Handler {
     id: u64,
@@ -68,6 +71,7 @@ struct Handler {
     node: Arc<Node>,
     raft: Raft,
     proposer: Proposer,
+    leasing: Arc<Leasing>,
     pace: Arc<BatchPacer>,
     apply_change: ApplyChange,
     /// Held while a snapshot is being received.
@@ -80,6 +84,7 @@ impl Service {
         node: Arc<Node>,
         raft: Raft,
         proposer: Proposer,
+        leasing: Arc<Leasing>,
         pace: Arc<BatchPacer>,
         apply_change: ApplyChange,
     ) -> Service {
@@ -93,6 +98,7 @@ impl Service {
             node,
             raft,
             proposer,
+            leasing,
             pace,
             apply_change,
             incoming: tokio::sync::Mutex::default(),
@@ -121,7 +127,9 @@ impl tower::Service<http::Request<Body>> for Service {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let method = request.uri().path().rsplit('/').next().unwrap_or_default();
         let checked = match method {
-            "Change" if !self.is_local => Err(Status::permission_denied("only a local process can change the cluster")),
+            "Change" if !self.is_local && sender(request.headers()).is_none() => {
+                Err(Status::permission_denied("only a node or a local process can change the cluster"))
+            }
             _ => self.handler.check_headers(request.headers(), method),
         };
         if let Err(status) = checked {
@@ -133,6 +141,11 @@ impl tower::Service<http::Request<Body>> for Service {
         }
         self.router.call(request)
     }
+}
+
+/// Returns the id of the node that has sent a request.
+fn sender(headers: &HeaderMap) -> Option<u64> {
+    headers.get(header::SENDER)?.to_str().ok()?.parse().ok()
 }
 
 type Reply<M> = Result<Response<M>, Status>;
@@ -251,7 +264,13 @@ impl node_server::Node for Handler {
     }
 
     async fn change(self: Arc<Self>, request: Request<ChangeRequest>) -> Reply<Empty> {
-        let apply = move || (self.apply_change)(&self.node.store, request.get_ref());
+        let sender = sender(request.metadata().as_ref());
+        if let Some(id) =
+            sender.filter(|id| request.get_ref().kind() != ChangeKind::Admit && self.proposer.is_non_member(*id))
+        {
+            return Err(not_a_member(id));
+        }
+        let apply = move || (self.apply_change)(&self.node.store, request.get_ref(), sender.is_none());
         match spawn_blocking(apply).await.map_err(unavailable)? {
             Ok(()) => Ok(Response::new(Empty {})),
             Err(StoreError::BadNode { reason }) => Err(Status::invalid_argument(reason)),
@@ -264,7 +283,7 @@ impl node_server::Node for Handler {
     }
 
     async fn attend(self: Arc<Self>, _: Request<Empty>) -> Reply<Empty> {
-        std::future::pending().await
+        pending().await
     }
 
     async fn follow(self: Arc<Self>, request: Fragments) -> Reply<Messages<Fragment>> {
@@ -298,7 +317,7 @@ impl Handler {
                 value_of(header::NODE)
             )));
         }
-        let Ok(sender) = value_of(header::SENDER).parse() else { return Ok(()) };
+        let Some(sender) = sender(headers) else { return Ok(()) };
         if value_of(header::CLUSTER) != self.cluster_header {
             return Err(Status::failed_precondition(
                 "this node belongs to another cluster, which has a copy of the store: check the address",
@@ -375,10 +394,11 @@ impl Handler {
         let decide = async {
             let (durability, within) = (commit.level().durability(), Duration::from_millis(commit.timeout_ms));
             let entry = proposed(commit.entry)?;
+            let branch = entry.header().branch;
             let _registration = self.node.appender.watchers.register(&entry, notify(&sender, Stage::Written));
             let committed =
                 self.proposer.commit(entry, durability, within.min(MAX_TIMEOUT), notify(&sender, Stage::Acknowledged));
-            Ok(CommitProgress::new(committed.await?, Stage::Decided))
+            Ok(CommitProgress::new(committed.await.inspect_err(|_| self.leasing.evict(branch))?, Stage::Decided))
         };
         let decided = decide.await;
         // The process may have exited.
@@ -392,14 +412,25 @@ impl Handler {
         LeaseRequest { branch, node, timeout_ms }: LeaseRequest,
         sender: Sender<HeadResponse>,
     ) {
-        match self.proposer.lease(BranchId(branch), node, Duration::from_millis(timeout_ms).min(MAX_TIMEOUT)).await {
+        let (branch, timeout) = (BranchId(branch), Duration::from_millis(timeout_ms).min(MAX_TIMEOUT));
+        let local =
+            |lease| LeaseGrant { lease, written: self.node.store.last_written(), contended: Box::pin(pending()) };
+        let granted = match node {
+            Some(node) => self.leasing.grant(branch, node, timeout).await,
+            None => self.leasing.acquire(branch, timeout).await.map(|lease| lease.map(local)),
+        };
+        match granted {
             Ok(None) => (),
-            Ok(Some(granted)) => {
-                if sender.try_send(Ok(HeadResponse { version: granted.written.0 })).is_ok() {
-                    let is_lost = || node.is_some_and(|node| self.proposer.has_lost_contact_with(node));
-                    while tokio::time::timeout(KEEPALIVE_INTERVAL, sender.closed()).await.is_err() && !is_lost() {}
+            Ok(Some(LeaseGrant { lease, written, contended })) => {
+                let respond = || drop(sender.try_send(Ok(HeadResponse { version: written.0 })));
+                let (closed, lost) = (pin!(sender.closed()), pin!(self.leasing.holder_lost(node.unwrap_or(self.id))));
+                let held = select(closed, lost);
+                respond();
+                if let Either::Right(((), held)) = select(held, contended).await {
+                    respond();
+                    held.await;
                 }
-                drop(granted.lease);
+                drop(lease);
             }
             Err(status) => drop(sender.try_send(Err(status))),
         }

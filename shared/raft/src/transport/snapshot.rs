@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use futures_util::stream::poll_fn;
-use maniac_store::{CheckpointImage, Store, StoreError, StoreId};
+use maniac_store::{CheckpointImage, Store, StoreError};
 use ring::digest::{Context, SHA256};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -36,7 +36,7 @@ pub fn packs_of(store: &Arc<Store>) -> PackList {
 
 pub async fn send(
     peer: &Peer,
-    id: StoreId,
+    store: Arc<Store>,
     mut header: SnapshotHeader,
     image: Option<CheckpointImage>,
 ) -> Result<VoteResponse, Status> {
@@ -52,7 +52,7 @@ pub async fn send(
         send(SnapshotPiece { header: Some(header), ..SnapshotPiece::default() })?;
         let mut take = |pack, bytes: &[u8]| send(SnapshotPiece { header: None, pack, bytes: bytes.to_vec() });
         image
-            .map_or(Ok(()), |image| image.pieces(id, &reused, &mut take))
+            .map_or(Ok(()), |image| image.pieces(store.log(), &reused, &mut take))
             .inspect_err(|error| tracing::warn!(%error, "cannot send snapshot"))
     }));
     peer.send_snapshot(poll_fn(move |context| pieces.poll_recv(context))).await
@@ -80,5 +80,5 @@ pub async fn receive(
     while let Some(SnapshotPiece { pack, bytes, .. }) = pieces.message().await? {
         incoming.write(pack, &bytes).map_err(unavailable)?;
     }
-    incoming.finish().map_err(unavailable)
+    spawn_blocking(|| incoming.finish()).await.map_err(unavailable)?.map_err(unavailable)
 }

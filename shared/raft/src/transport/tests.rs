@@ -11,7 +11,7 @@ use maniac_store::{Commit, Durability, KeyChoice, OpenOptions, Payload, Store, T
 use super::Peer;
 use crate::node_file::NodeFile;
 use crate::runtime::new_runtime;
-use crate::{Config, Location, attach, create, membership, open_read_replica, prepare_to_join, running, start, stop};
+use crate::{ChangeKind, Config, Location, attach, change, create, membership, open_read_replica, start, stop};
 
 fn config(id: u64, more: &str) -> Config {
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -50,20 +50,18 @@ fn snapshots_commits_and_leadership_pass_between_nodes() {
     create(&first, &first_config).unwrap();
 
     let second_config = config(2, &format!(r#", "join": "{}""#, first_config.listen));
-    let second = prepare_to_join(&second, &second_config).unwrap().unwrap();
-    attach(&second);
-    start(&second, &second_config).unwrap();
-    let leader = running(&first).unwrap();
-    leader.add(2, &second_config.address(), false, &|| true).unwrap();
+    start(&second, &second_config, &|| true).unwrap();
+    let second = second.replacement().unwrap().unwrap();
+    change(&first, (ChangeKind::AddVoter, 2, &second_config.address()), &|| true).unwrap();
     assert_eq!(read(&second), 1);
 
     write(&second, 2);
     assert_eq!(read(&first), 2);
     let url = format!("maniac://{}?cache_dir={}/a/b", second_config.listen, directory.path().display());
-    let replica = open_read_replica(&Location::parse(&url).unwrap().unwrap(), &KeyChoice::None).unwrap();
+    let replica = open_read_replica(&Location::parse(&url).unwrap().unwrap(), &KeyChoice::None, false).unwrap();
     assert_eq!(read(&replica), 2);
 
-    leader.transfer_leader(2, &|| true).unwrap();
+    change(&second, (ChangeKind::TransferLeader, 2, ""), &|| true).unwrap();
     write(&second, 3);
     assert_eq!([read(&first), read(&replica)], [3, 3]);
 
@@ -75,6 +73,6 @@ fn snapshots_commits_and_leadership_pass_between_nodes() {
         let blank = membership::entry(EntryKind::Blank, &[]);
         assert!(peer.commit(&blank, Durability::Full, timeout, |_, _| ()).await.unwrap() > grant.written);
     });
-    assert!(stop(&first).unwrap() && stop(&second).unwrap());
+    assert!(stop(&first, false).unwrap() && stop(&second, false).unwrap());
     std::fs::remove_dir_all(socket.parent().unwrap()).unwrap();
 }

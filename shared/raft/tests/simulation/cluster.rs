@@ -135,7 +135,7 @@ impl Cluster {
                 let store = open(&world).map_err(io::Error::other)?;
                 let node = Node::open(store.clone(), Arc::new(DelayedWorker(Arc::default(), n)))?;
                 if grows && n == 0 {
-                    node.bootstrap(0, address(0).1)?;
+                    node.bootstrap([address(0)].into())?;
                 }
                 let (log, machine) = (LogStore::new(node.clone())?, StateMachine::new(node.clone()));
                 let network = Network { links: links.clone(), from: n as u64 };

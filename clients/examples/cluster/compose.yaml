@@ -1,0 +1,42 @@
+x-service: &service
+  build:
+    # `make dist` writes the wheel there.
+    context: ../../../dist/packages/x86_64-unknown-linux-gnu
+    dockerfile_inline: |
+      FROM python:3.12-slim
+      COPY *.whl /tmp/
+      RUN pip install /tmp/*.whl duckdb-cli==1.5.5 && duckdb -c "INSTALL ducklake; INSTALL sqlite"
+  init: true
+  restart: unless-stopped
+
+x-node: &node
+  <<: *service
+  command: maniac serve /etc/maniac/node.toml
+  healthcheck: { test: maniac status /var/lib/maniac/shop.maniac, interval: 5s }
+
+services:
+  a:
+    <<: *node
+    environment: { MANIAC_NODE: a }
+    networks: { default: { ipv4_address: 10.77.0.11 } }
+    volumes: ["a-data:/var/lib/maniac", "./node.toml:/etc/maniac/node.toml:ro", "./tls:/etc/maniac/tls:ro"]
+  b:
+    <<: *node
+    environment: { MANIAC_NODE: b }
+    networks: { default: { ipv4_address: 10.77.0.12 } }
+    volumes: ["b-data:/var/lib/maniac", "./node.toml:/etc/maniac/node.toml:ro", "./tls:/etc/maniac/tls:ro"]
+  c:
+    <<: *node
+    environment: { MANIAC_NODE: c }
+    networks: { default: { ipv4_address: 10.77.0.13 } }
+    volumes: ["c-data:/var/lib/maniac", "./node.toml:/etc/maniac/node.toml:ro", "./tls:/etc/maniac/tls:ro"]
+  lake:
+    <<: *service
+    command: maniac serve /etc/maniac/lake.toml
+    networks: { default: { ipv4_address: 10.77.0.14 } }
+    volumes: ["lake-data:/var/lib/maniac", "./lake.toml:/etc/maniac/lake.toml:ro", "./tls:/etc/maniac/tls:ro"]
+
+networks:
+  default: { ipam: { config: [{ subnet: 10.77.0.0/24 }] } }
+
+volumes: { a-data: {}, b-data: {}, c-data: {}, lake-data: {} }

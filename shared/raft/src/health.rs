@@ -1,0 +1,59 @@
+//! What a node knows about its own lag, its files and its certificate.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use maniac_base::Version;
+use maniac_store::Store;
+use parking_lot::Mutex;
+
+/// A node that takes longer to receive an entry does not hold a write lease meanwhile.
+pub const MAX_WRITER_LAG: Duration = Duration::from_secs(1);
+/// A node is unhealthy if it may lack a commit that is older than this.
+const MAX_LAG: Duration = Duration::from_secs(10);
+
+pub struct Health {
+    store: Arc<Store>,
+    /// A term, and a version of its leader that has not arrived in time.
+    overdue: Mutex<(u64, Version)>,
+    pub report: Mutex<Report>,
+}
+
+#[derive(Default)]
+pub struct Report {
+    /// The node has everything that was committed before this time.
+    pub current_as_of: Option<Instant>,
+    /// The description of corrupt files or of an invalid certificate.
+    pub defect: Option<String>,
+    /// In seconds since the Unix epoch.
+    pub certificate_expiry: Option<u64>,
+    pub is_stopping: bool,
+}
+
+impl Report {
+    /// Returns the reason why the node should neither lead nor receive requests.
+    pub fn problem(&self) -> Option<String> {
+        let is_current = self.current_as_of.is_some_and(|at| at.elapsed() < MAX_LAG);
+        let state = match () {
+            () if self.is_stopping => Some("this node is stopping"),
+            () => (!is_current).then_some("this node has not caught up with a leader"),
+        };
+        self.defect.clone().or(state.map(String::from))
+    }
+}
+
+impl Health {
+    pub fn new(store: Arc<Store>) -> Health {
+        Health { store, overdue: Mutex::default(), report: Mutex::default() }
+    }
+
+    pub fn record_lag(&self, term: u64, version: Version) {
+        let mut overdue = self.overdue.lock();
+        *overdue = (term, version).max(*overdue);
+    }
+
+    /// Returns true until the overdue version of the leader of `term` has arrived.
+    pub fn is_lagging(&self, term: u64) -> bool {
+        (term, self.store.last_written()) < *self.overdue.lock()
+    }
+}

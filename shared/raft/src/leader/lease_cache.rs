@@ -1,0 +1,95 @@
+//! Keeps a write lease on a node between its transactions, because passing it costs a round trip.
+//!
+//! The node releases the lease as soon as its writers are idle, or if its time slice has ended and
+//! another node waits. See docs/design/057-turns-between-nodes.md.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::select;
+use maniac_base::BranchId;
+use maniac_store::{Lease, Store};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::lease::LeaseGrant;
+
+const ROUND_TRIPS_PER_SLICE: u32 = 4;
+const MIN_SLICE: Duration = Duration::from_millis(10);
+const MAX_SLICE: Duration = Duration::from_millis(800);
+/// A lease is idle after this fraction of a slice without a writer.
+const IDLE_DIVISOR: u32 = 16;
+
+#[derive(Default)]
+pub struct LeaseCache(Mutex<HashMap<BranchId, Cached>>);
+
+struct Cached {
+    /// The term of the leader that granted the lease.
+    term: u64,
+    /// Counts the transactions. Each current writer holds a receiver.
+    uses: watch::Sender<u64>,
+}
+
+/// Returns how long a node may keep a lease for which another one waits.
+pub fn time_slice(round_trip: Duration) -> Duration {
+    (round_trip * ROUND_TRIPS_PER_SLICE).clamp(MIN_SLICE, MAX_SLICE)
+}
+
+impl LeaseCache {
+    /// Returns the lease if this node has kept it from the leader of `term`.
+    pub fn get(&self, branch: BranchId, term: u64) -> Option<Lease> {
+        let cached = self.0.lock();
+        let Cached { uses, .. } = cached.get(&branch).filter(|cached| cached.term == term)?;
+        uses.send_modify(|count| *count += 1);
+        Some(Box::new(uses.subscribe()))
+    }
+
+    /// Gives the lease to no further writer, so that it becomes idle.
+    pub fn evict(&self, branch: BranchId) {
+        self.0.lock().remove(&branch);
+    }
+
+    /// Keeps a new lease, and returns it for its first writer.
+    pub fn insert(
+        self: &Arc<Self>,
+        store: Arc<Store>,
+        (branch, term): (BranchId, u64),
+        grant: LeaseGrant,
+        slice: Duration,
+    ) -> Lease {
+        let (cache, (uses, first)) = (self.clone(), watch::channel(0));
+        self.0.lock().insert(branch, Cached { term, uses: uses.clone() });
+        drop(tokio::spawn(async move {
+            let LeaseGrant { lease, contended, .. } = grant;
+            let preempted = async {
+                sleep(slice).await;
+                contended.await;
+            };
+            select(pin!(preempted), pin!(idle(&store, &uses, slice / IDLE_DIVISOR))).await;
+            cache.0.lock().retain(|_, cached| !cached.uses.same_channel(&uses));
+            uses.closed().await;
+            drop(lease);
+        }));
+        Box::new(first)
+    }
+}
+
+/// Returns once no writer has used the lease for `pause`. Writers that wait for a quorum are not
+/// idle, because they are likely to write again.
+async fn idle(store: &Store, uses: &watch::Sender<u64>, pause: Duration) {
+    loop {
+        let count = *uses.borrow();
+        uses.closed().await;
+        let written = store.last_written();
+        for _ in (0..IDLE_DIVISOR).take_while(|_| store.head() < written) {
+            sleep(pause).await;
+        }
+        sleep(pause).await;
+        if *uses.borrow() == count {
+            return;
+        }
+    }
+}

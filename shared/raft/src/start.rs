@@ -1,0 +1,188 @@
+//! Makes a store a node of a cluster, and starts it. No other call makes a process run a node.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use maniac_base::Version;
+use maniac_store::{Store, StoreError, TaskLock};
+
+use crate::admin::ShouldContinue;
+use crate::bootstrap::{Decision, discover};
+use crate::client::attach;
+use crate::config::{Config, cluster_error, misconfigured};
+use crate::join::query_cluster;
+use crate::member::{Origin, is_started, run, stand_by};
+use crate::membership::Address;
+use crate::node_file::{NodeFile, check_in_place};
+use crate::rollback_check::check_not_rolled_back;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The ids of nodes with `members` are random, so that none is reused.
+const RANDOM_IDS: std::ops::Range<u64> = 1_000_000_000..1 << 32;
+
+/// Creates a cluster whose only node is this store, and runs the node like [`start`].
+///
+/// # Errors
+/// `BadNode` if the store is a node already, or the configuration has `join` or `members`.
+pub fn create(store: &Arc<Store>, config: &Config) -> Result<u64, StoreError> {
+    if config.join.is_some() || !config.members.is_empty() {
+        return Err(misconfigured(
+            "a new cluster has no node to \"join\", and no \"members\": use maniac_cluster_start",
+        ));
+    }
+    if store.log().replica().state()?.is_some() {
+        let path = store.path().display();
+        return Err(misconfigured(format!("{path} is a node already: run it with maniac_cluster_start")));
+    }
+    run_or_stand_by(store, config, &|| true)
+}
+
+/// Runs a store as a cluster node until [`stop`](crate::stop) is called or the process exits, and
+/// returns the node's id. If another process runs the node, this one stands by.
+///
+/// An empty store refuses standalone commits from now on, even after an error. Joining a cluster
+/// replaces it: see [`Store::replacement`].
+///
+/// # Errors
+/// `BadNode` if the store is not a node and the configuration has neither `join` nor `members`.
+/// `AwaitingMembers` if it can neither found nor join its cluster yet. `Cluster` if the address is
+/// in use, or the node is running with a different configuration.
+pub fn start(store: &Arc<Store>, config: &Config, should_continue: ShouldContinue<'_>) -> Result<u64, StoreError> {
+    if store.log().replica().state()?.is_none() {
+        if config.join.is_none() && config.members.is_empty() {
+            return Err(misconfigured(format!(
+                "{} is not a node of a cluster. To create a new cluster, call maniac_cluster_create. To replace a node \
+                 whose disk was lost, start an empty store with a new \"id\" and \"join\"",
+                store.path().display()
+            )));
+        }
+        store.log().replica().begin_join()?;
+    }
+    run_or_stand_by(store, config, should_continue)
+}
+
+fn run_or_stand_by(
+    store: &Arc<Store>,
+    config: &Config,
+    should_continue: ShouldContinue<'_>,
+) -> Result<u64, StoreError> {
+    store.check_process()?;
+    let deadline = Instant::now() + config.timeout();
+    loop {
+        let lock = store.cluster_node().try_lock()?;
+        // A process that has just taken the lock has not written the node file yet.
+        let settings = NodeFile::current(store).ok();
+        let replacement = if lock.is_some() || settings.is_some() { store.replacement()? } else { None };
+        let store = replacement.unwrap_or_else(|| store.clone());
+        let config = with_id(&store, config)?;
+        match (lock, settings) {
+            (Some(lock), _) => return enter(store, &config, lock, should_continue).map(|()| config.id),
+            (None, Some(settings)) if settings.config.is_same_node(&config) => {
+                check_in_place(&store)?;
+                if !is_started(&store) {
+                    stand_by(&store, &config, None)?;
+                }
+                return Ok(config.id);
+            }
+            _ if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+            (None, Some(NodeFile { config, .. })) => {
+                let other = config.to_json()?;
+                return Err(cluster_error(format!("a process runs this node already, with other settings: {other}")));
+            }
+            (None, None) => {
+                return Err(cluster_error("another process is about to start or to stop this node: try again"));
+            }
+        }
+    }
+}
+
+/// Completes a configuration with `members` by the id that the store has, or by a new one.
+fn with_id(store: &Store, config: &Config) -> Result<Config, StoreError> {
+    let path = store.path().display();
+    let id = match NodeFile::config(store) {
+        _ if config.members.is_empty() => config.id,
+        Some(last) if last.address() == config.address() => last.id,
+        last if has_cluster(store)? => {
+            let (last, address) = (last.map_or("an unknown address".into(), |last| last.address()), config.address());
+            return Err(misconfigured(format!(
+                "{path} belongs to the member at {last}, not at {address}: correct `name`. To change the address, \
+                 run `maniac cluster remove` for the old node, and start with an empty store"
+            )));
+        }
+        _ => {
+            RANDOM_IDS.start
+                + store.disk().random().map_err(cluster_error)? as u64 % (RANDOM_IDS.end - RANDOM_IDS.start)
+        }
+    };
+    Ok(Config { id, ..config.clone() })
+}
+
+/// Returns true if the store has founded a cluster, or has chosen one to join.
+fn has_cluster(store: &Store) -> Result<bool, StoreError> {
+    Ok(store.log().replica().state()?.is_some_and(|state| {
+        let has_entries = store.last_written() > state.purged.map_or(Version(0), |purged| purged.version);
+        state.joins || state.vote.is_some() || state.membership.is_some() || has_entries
+    }))
+}
+
+/// Finds the store's cluster if it has none yet, and runs the node.
+fn enter(
+    mut store: Arc<Store>,
+    config: &Config,
+    lock: TaskLock,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(), StoreError> {
+    check_in_place(&store)?;
+    attach(&store);
+    if has_cluster(&store)? {
+        let is_outside = store.log().replica().state()?.is_some_and(|state| state.joins && state.membership.is_none());
+        if is_outside && config.join.is_none() && config.members.is_empty() {
+            return Err(cluster_error(
+                "this node has not been added to its cluster yet: start it with \"join\" again, and call maniac_cluster_add",
+            ));
+        }
+        check_not_rolled_back(&store, config)?;
+        return run(&store, config, lock, Origin::Existing);
+    }
+    let decision = match &config.join {
+        Some(address) => Decision::Join(query_cluster(config, address)?),
+        None if config.members.is_empty() => Decision::Found([(config.id, Address(config.address()))].into()),
+        None => {
+            NodeFile::set_waiting(&store, config, None)?;
+            discover(&store, config, should_continue).or_else(|error| {
+                NodeFile::set_waiting(&store, config, Some(error.to_string()))?;
+                Err(error)
+            })?
+        }
+    };
+    let origin = match decision {
+        Decision::Found(voters) => prepare_to_found(&store).map(|()| Origin::Found(voters))?,
+        Decision::Join(found) => {
+            if found.store != store.id() || store.last_written() > Version(0) {
+                store = store.replication_target().take_identity(found.store, found.key_file.as_deref())?;
+                attach(&store);
+            }
+            Origin::Join(found.cluster)
+        }
+    };
+    run(&store, config, lock, origin)
+}
+
+fn prepare_to_found(store: &Arc<Store>) -> Result<(), StoreError> {
+    if store.is_replica() {
+        return Ok(());
+    }
+    if let Some(file) = store.followed_file().path()? {
+        let file = file.display();
+        return Err(misconfigured(format!("a cluster cannot follow {file}: call maniac_follow(NULL) first")));
+    }
+    // History from before the cluster reaches other nodes as a checkpoint, which requires pages.
+    if store.refresh()? > Version(0) && store.page_size() == 0 {
+        return Err(misconfigured(
+            "this store has branches or settings, but no table: create a table before you create the cluster",
+        ));
+    }
+    // Packs are sent unchanged and each node drops old keys independently, so all packs must use the
+    // current key.
+    store.key_rotation().reencrypt().map(drop)
+}

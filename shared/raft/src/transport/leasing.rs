@@ -1,0 +1,118 @@
+//! Acquires write leases for this node's writers, and grants them as the leader.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use maniac_base::BranchId;
+use maniac_store::{Lease, Store};
+use tonic::Status;
+
+use super::commit_error::{NO_LEADER, NO_QUORUM};
+use super::proposer::Proposer;
+use super::reachability::Reachability;
+use super::{KEEPALIVE_INTERVAL, PEER_TIMEOUT};
+use crate::health::MAX_WRITER_LAG;
+use crate::leader::lease::{LeaseGrant, Leases};
+use crate::leader::lease_cache::{LeaseCache, time_slice};
+
+/// A request stays in the leader's queue for at least this many time slices. The sleeps of a busy
+/// handler are shorter, and each new request starts at the end of the queue.
+const SLICES_IN_QUEUE: u32 = 3;
+const LAGGING: &str = "this node is catching up with the leader";
+
+pub struct Leasing {
+    id: u64,
+    store: Arc<Store>,
+    proposer: Proposer,
+    reachability: Arc<Reachability>,
+    /// The leases that this node grants while it leads.
+    leases: Leases,
+    cache: Arc<LeaseCache>,
+}
+
+impl Leasing {
+    pub fn new(id: u64, store: Arc<Store>, proposer: Proposer, reachability: Arc<Reachability>) -> Leasing {
+        Leasing { id, store, proposer, reachability, leases: Leases::default(), cache: Arc::default() }
+    }
+
+    /// Acquires a lease without waiting: one that this node has kept, or a free one on the leader.
+    pub fn try_acquire(&self, branch: BranchId) -> Option<Lease> {
+        let leads = self.proposer.leads();
+        // A leader that has removed itself stays in office briefly.
+        if leads && !(self.proposer.check_member().is_ok() && self.proposer.proposals().has_quorum()) {
+            return None;
+        }
+        self.cache.get(branch, self.proposer.term()).or_else(|| leads.then(|| self.leases.try_take(branch, self.id))?)
+    }
+
+    /// Acquires a lease, and waits for the entries of its earlier holders. Returns `None` if another
+    /// node keeps it for too long.
+    pub async fn acquire(&self, branch: BranchId, busy_timeout: Duration) -> Result<Option<Lease>, Status> {
+        self.proposer.check_member()?;
+        if let Some(lease) = self.try_acquire(branch) {
+            return Ok(Some(lease));
+        }
+        let (term, slice, health) =
+            (self.proposer.term(), time_slice(self.reachability.round_trip()), self.proposer.health());
+        let timeout = busy_timeout.max(slice * SLICES_IN_QUEUE);
+        let granted = match self.proposer.leader().ok_or_else(|| Status::unavailable(NO_LEADER))? {
+            (leader, _) if leader == self.id => self.grant(branch, leader, timeout).await?,
+            _ if health.is_lagging(term) => return Err(Status::unavailable(LAGGING)),
+            (leader, address) => {
+                let peer = self.proposer.peers().at(leader, &address)?;
+                let request = self.proposer.while_leads(leader, peer.lease(branch, Some(self.id), timeout));
+                // If the leader seems to be down, do not wait longer than SQLite's busy handler allows.
+                let limit = if self.proposer.is_in_contact_with(leader) { Duration::MAX } else { busy_timeout };
+                let silent = |_| Status::unavailable(format!("node {leader} is not responding at {address}"));
+                tokio::time::timeout(limit, request).await.map_err(silent)??
+            }
+        };
+        let Some(grant) = granted else { return Ok(None) };
+        let deadline = Instant::now() + MAX_WRITER_LAG;
+        if !self.proposer.receives(grant.written, deadline).await {
+            health.record_lag(term, grant.written);
+            return Err(Status::unavailable(LAGGING));
+        }
+        Ok(Some(self.cache.insert(self.store.clone(), (branch, term), grant, slice)))
+    }
+
+    /// Makes the next writer ask the leader again, after a commit has failed.
+    pub fn evict(&self, branch: BranchId) {
+        self.cache.evict(branch);
+    }
+
+    /// Grants a lease to `node`. Fails unless this node leads.
+    pub async fn grant(&self, branch: BranchId, node: u64, timeout: Duration) -> Result<Option<LeaseGrant>, Status> {
+        let refusal = match () {
+            () if !self.proposer.leads() => NO_LEADER,
+            () if !self.proposer.proposals().has_quorum() => NO_QUORUM,
+            () if self.proposer.has_lost_contact_with(node) => {
+                "the leader cannot reach this node: check its address and its firewall"
+            }
+            () => match self.leases.take(&self.store, branch, node, timeout).await {
+                granted if self.proposer.leads() => return Ok(granted),
+                _ => NO_LEADER,
+            },
+        };
+        Err(Status::unavailable(refusal))
+    }
+
+    /// Returns when a node can no longer use or release its lease. A report of a failed link may
+    /// predate the grant, so it counts only after a new probe.
+    pub async fn holder_lost(&self, node: u64) {
+        let granted_at = Instant::now();
+        let is_cut_off =
+            || granted_at.elapsed() > KEEPALIVE_INTERVAL + PEER_TIMEOUT && self.reachability.is_unreachable_from(node);
+        loop {
+            tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+            if self.proposer.has_lost_contact_with(node) || is_cut_off() {
+                return;
+            }
+        }
+    }
+
+    /// Lets the open transactions of all nodes finish, and admits no others while the result is held.
+    pub async fn drain(&self) -> Lease {
+        self.leases.drain(MAX_WRITER_LAG + time_slice(self.reachability.round_trip()) * SLICES_IN_QUEUE).await
+    }
+}
