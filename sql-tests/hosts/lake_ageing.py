@@ -83,12 +83,12 @@ def thinning():
 
     def expected(time):
         kept = {id for id, at in made.items() if time - at < WEEK}
-        for age, period in (10 * MINUTE, MINUTE), (6 * HOUR, HOUR):
+        for age, period in (2 * HOUR, MINUTE), (6 * HOUR, HOUR):
             old = sorted(id for id, at in made.items() if time - at >= age)
             kept -= set(old) - set({made[id] // period: id for id in old}.values())
         return kept
 
-    for pause in ([3 * MINUTE] * 6 + [2 * HOUR] * 6 + [2 * DAY] * 6) * SCALE:
+    for pause in ([40 * MINUTE] * 6 + [2 * HOUR] * 6 + [2 * DAY] * 6) * SCALE:
         for _ in range(5):
             lake.wait(rng.uniform(0, 40))
             lake.change("INSERT INTO t(n, note) VALUES (1, 'new')")
@@ -99,6 +99,12 @@ def thinning():
         lake.maintain(", step := 'expire'")
         made |= (kept := lake.snapshots("author = 'maniac'"))
         assert expected(now()) <= set(kept) <= expected(before), (kept, expected(before))
+    lake.duck("CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac', lake := 'lake', thin_after := '7 days')")
+    for _ in range(3):
+        lake.change("INSERT INTO t(n, note) VALUES (1, 'new')")
+    new = lake.snapshots(f"snapshot_id > {max(made)}")
+    lake.wait(DAY), lake.maintain()
+    assert set(new) <= set(lake.snapshots())
     lake.check()
 
 
@@ -110,7 +116,6 @@ def levelling():
             lake.change("ALTER TABLE hot ADD COLUMN added TEXT")
         for visit in range(6):
             lake.wait((week + (visit + rng.uniform(0.1, 0.9)) / 6) * WEEK - lake.age)
-            # In the first round the queue has only deletions to flush.
             for change in (
                 "DELETE FROM queue WHERE id < (SELECT min(id) + 60 FROM queue)",
                 "INSERT INTO queue(n, note) SELECT n, note FROM hot LIMIT 60",

@@ -39,6 +39,15 @@ def eventually(condition, seconds=90):
     return polling.eventually(condition, seconds, 0.5, (SqlError, AssertionError))
 
 
+def refused(run, sql, text):
+    try:
+        run(sql)
+    except SqlError as error:
+        assert text in str(error), error
+    else:
+        raise AssertionError(f"no error with {text}")
+
+
 def catalog_at(port):
     return f"postgres:host=127.0.0.1 port={port} user=postgres dbname=lake sslmode=disable gssencmode=disable"
 
@@ -145,9 +154,8 @@ class Proxy:
                 if not faults:
                     self.bytes_read += len(data)
                     client.sendall(data)
-        if not any(fault.startswith("silence") for fault in faults):
-            with contextlib.suppress(OSError):
-                client.shutdown(socket.SHUT_RDWR)
+        with contextlib.suppress(OSError):
+            client.shutdown(socket.SHUT_RDWR)
 
 
 class SqlError(Exception):
@@ -161,7 +169,7 @@ class DuckDB:
         command = [TOOLS / "duckdb", "-unsigned", "-init", "/dev/null", "-jsonlines", "-cmd", ".bail off", database]
         self.process = subprocess.Popen(command, stdin=-1, stdout=-1, stderr=subprocess.STDOUT, text=True, env={"MANIAC_LOG": "off", **os.environ})
         atexit.register(self.kill)
-        for extension in [TOOLS / "postgres_scanner", TOOLS / "ducklake"] + [DIST / "maniac"] * maniac:
+        for extension in [TOOLS / ("sqlite_scanner" if catalog.startswith("sqlite:") else "postgres_scanner"), TOOLS / "ducklake"] + [DIST / "maniac"] * maniac:
             self(f"LOAD '{extension}.duckdb_extension'")
         self(f"ATTACH 'ducklake:{catalog}' AS lake ({options})")
 
@@ -170,7 +178,7 @@ class DuckDB:
         lines = []
         while (line := self.process.stdout.readline()) != "@@\n":
             if not line:
-                raise EOFError(f"DuckDB has ended at: {sql}\n{''.join(lines)}")
+                raise EOFError(f"DuckDB has ended with {self.process.wait()} at: {sql}\n{''.join(lines)}")
             lines += [line] if line.strip() else []
         if not all(line.startswith("{") for line in lines):
             raise SqlError(f"{''.join(lines)}(in: {sql})")

@@ -7,18 +7,9 @@ import subprocess
 import sys
 import tempfile
 
-from lake_catalog import TOOLS, DuckDB, Postgres, SqlError, open_store
+from lake_catalog import TOOLS, DuckDB, Postgres, open_store, refused
 
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake'{})"
-
-
-def refused(run, sql, text):
-    try:
-        run(sql)
-    except SqlError as error:
-        assert text in str(error), error
-    else:
-        raise AssertionError(f"no error with {text}")
 
 
 def check(options, catalog="lake.ducklake", before=None, after="", mirror=""):

@@ -11,33 +11,19 @@ import sys
 import threading
 import unittest.mock
 
-from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_store
+from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_store, refused
 
-os.environ.setdefault("MANIAC_CATALOG_TIMEOUT", "3")
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := '1 day')"
+# This ends the transaction of a frozen client, which holds locks.
+IDLE_TIMEOUT = "idle_in_transaction_session_timeout = '8s'"
 ROWS = "SELECT id, n FROM {}t ORDER BY id"
 
 
-class Gate(Proxy):
-    """A proxy that can ignore everything, including new connections."""
-
-    is_open = True
-
-    def set_open(self, is_open):
-        self.is_open, self.fault = is_open, lambda _: None if is_open else "silence"
-
-    def _serve(self, client):
-        if self.is_open:
-            return super()._serve(client)
-        with client, contextlib.suppress(OSError):
-            while client.recv(4096):
-                pass
-
-
 class Shop:
-    def __init__(self, parameters="", attach=ATTACH):
+    def __init__(self, parameters="", attach=ATTACH, setting="idle_in_transaction_session_timeout = 0"):
         self.server, self.app = Postgres(), open_store()
-        self.proxy = Gate(self.server)
+        self.server.sql(f"ALTER DATABASE lake SET {setting}")
+        self.proxy = Proxy(self.server)
         self.app.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, n INTEGER)")
         self.app.executemany("INSERT INTO t(n) VALUES (?)", [[0]] * 3)
         self.duck = DuckDB(self.proxy.catalog + parameters)
@@ -86,85 +72,42 @@ def in_background(function, argument):
     return thread
 
 
-def outage():
+def silent_proxy():
+    """No timeout can end this wait. It shows, calls return, and the process can exit."""
     shop = Shop()
-    shop.proxy.set_open(False)
+    tiered = DuckDB(shop.proxy.catalog)
+    tiered(ATTACH[:-1] + ", schema := 'hot', tiered := true)")
+    # The hot tier reads the lake after an attach or a flush. A later batch shows that it is done.
+    for name in "flush", "wait":
+        shop.write()
+        tiered(f"CALL maniac_{name}('hot')")
+    shop.duck("CALL maniac_wait('shop')")
+    shop.proxy.fault = lambda _: "silence"
     shop.write()
-    shop.reports("did not answer")
-    shop.refuses("CALL maniac_wait('shop', timeout := '1 second')", "did not answer")
     assert shop.get("/metrics")[0] == 200
-    shop.proxy.set_open(True)
+    tiered("CALL maniac_wait('hot')")
+    shop.reports("has not finished after")
+    eventually(lambda: tiered("FROM maniac_status() WHERE state = 'Error' AND contains(last_error, 'has not finished')"))
+    refused(tiered, "CALL maniac_detach('hot', timeout := '1 second')", "has not stopped")
+    tiered.process.stdin.close()
+    for name in "wait", "detach":
+        shop.refuses(f"CALL maniac_{name}('shop', timeout := '1 second')", "has not finished after")
+    assert tiered.process.wait(90) >= 0
+    shop.proxy.fault = lambda _: None
+    shop.server.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'lake'", "postgres")
+    shop.duck("CALL maniac_detach('shop')")
+    eventually(lambda: shop.duck(ATTACH))
     shop.converges()
     eventually(lambda: shop.get("/healthz")[0] == 200)
 
 
-def detach_attach_and_exit():
-    shop = Shop()
-    shop.proxy.set_open(False)
-    shop.write()
-    shop.duck("CALL maniac_detach('shop')")
-    shop.refuses(ATTACH, "did not answer")
-    shop.proxy.set_open(True)
-    eventually(lambda: shop.duck(ATTACH))
-    shop.converges()
-    shop.proxy.set_open(False)
-    shop.write()
-    shop.refuses("CALL maniac_wait('shop', timeout := '1 second')", "catalog")
-    shop.duck.process.stdin.close()
-    assert shop.duck.process.wait(90) >= 0
-
-
-def tiers():
-    shop = Shop(attach=ATTACH[:-1] + ", hot_for := '1 day', flush_rows := 1)")
-    shop.proxy.set_open(False)
-    shop.write()
-    shop.reports("did not answer")
-    shop.proxy.set_open(True)
-    eventually(lambda: shop.duck("CALL maniac_flush('shop')"))
-    shop.converges()
-    shop.proxy.set_open(False)
-    shop.duck("CALL maniac_detach('shop')")
-
-
-def one_connection():
-    shop = Shop()
-    for word in b"BEGIN", b"COPY", b"INSERT":
-        faults, errors = ["silence answer"], shop.status("errors")
-        shop.proxy.fault = lambda statement: faults.pop() if faults and word in statement else None
-        shop.write()
-        shop.converges()
-        assert not faults and shop.status("errors") > errors
-
-
-def long_statement():
-    shop = Shop()
-    shop.server.sql(
-        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(10); RETURN NEW; END';"
-        "CREATE TRIGGER slow BEFORE INSERT ON ducklake_snapshot EXECUTE FUNCTION slow()"
-    )
-    shop.write()
-    eventually(lambda: "has run a statement" in (shop.status("back_pressure") or ""))
-    shop.converges()
-    assert shop.status("errors") == 0, shop.status("last_error")
-
-
-def other_server():
-    """A user's long query of another server survives an outage of the catalog."""
-    shop, other = Shop(), Postgres()
-    shop.duck(f"ATTACH '{other.catalog}' AS other")
-    shop.proxy.set_open(False)
-    shop.write()
-    assert shop.duck("FROM postgres_query('other', 'SELECT 1 FROM pg_sleep(8)')") == [(1,)]
-    shop.reports("did not answer")
-
-
 def lock():
-    shop = Shop()
+    shop = Shop(setting="lock_timeout = '1s'")
     in_background(shop.server.sql, "BEGIN; LOCK ducklake_snapshot IN SHARE MODE; SELECT pg_sleep(600)")
     sleeper = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
     holder = eventually(lambda: shop.server.sql(sleeper))
     shop.write()
-    shop.reports(f"lock of server process {holder}")
+    shop.reports("lock timeout")
     shop.duck("CALL maniac_detach('shop')")
     assert shop.server.sql(sleeper) == holder
     shop.server.sql(f"SELECT pg_terminate_backend({holder})")
@@ -237,13 +180,13 @@ def nth(number, word=b""):
 
 
 def frozen_in_commit():
-    shop = Shop()
+    shop = Shop(setting=IDLE_TIMEOUT)
     assert take_over(shop, nth(1, b"ducklake_snapshot VALUES"), "wait")
-    assert take_over(shop, nth(2, b"ducklake_snapshot VALUES"))
+    assert take_over(shop, nth(1, b"ducklake_snapshot VALUES"))
 
 
 def frozen_in_maintenance():
-    shop, seed = Shop(), int(os.environ.get("MANIAC_SEED", 1))
+    shop, seed = Shop(setting=IDLE_TIMEOUT), int(os.environ.get("MANIAC_SEED", 1))
     shop.write()
     shop.duck("CALL maniac_wait('shop')")
     statements = []
@@ -255,7 +198,22 @@ def frozen_in_maintenance():
 
 def frozen_beyond_retention():
     shop = Shop()
-    assert take_over(shop, nth(1, b"_stats"), "wait", expire=True)
+    assert take_over(shop, nth(1, b"ducklake_table_stats"), "wait", expire=True)
+
+
+def takeovers_under_load():
+    shop = Shop(attach=(attach := ATTACH[:-1] + ", mode := 'streaming')"))
+    refused(DuckDB(shop.server.catalog), attach, "on this machine applies changes to")
+    for _ in range(3):
+        old, shop.duck = shop.duck, on_new_host(shop.server.catalog)
+        taker = in_background(shop.duck, attach)
+        while taker.is_alive():
+            shop.write(), taker.join(0.02)
+        shop.write()
+        assert shop.status("repaired_tables") == 0
+        eventually(lambda: "no longer applied" in str(old("SELECT last_error FROM maniac_status()")))
+    shop.converges()
+    assert shop.status("repaired_tables") == 0
 
 
 if __name__ == "__main__":

@@ -8,9 +8,19 @@ use std::time::{Duration, Instant};
 use libduckdb_sys as ffi;
 use parking_lot::Mutex;
 
-/// The labelled work that a session is running, if any.
+/// A statement is overdue after this time, unless its duration depends on the amount of data.
+const MAX_STATEMENT_TIME: Duration = Duration::from_secs(30);
+const MAX_BULK_STATEMENT_TIME: Duration = Duration::from_mins(15);
+
+/// The work that a session is running.
 #[derive(Default)]
-pub struct Activity(Mutex<Option<Running>>);
+pub struct Activity {
+    /// The labelled work, if there is any.
+    running: Mutex<Option<Running>>,
+    last_progress: Mutex<Option<Instant>>,
+    /// Each guard of [`Activity::bulk_work`] holds a reference.
+    bulk: Arc<()>,
+}
 
 struct Running {
     label: String,
@@ -28,22 +38,42 @@ impl Activity {
     /// # Safety
     /// `connection` stays open until `end` is called.
     pub(super) unsafe fn begin(self: &Arc<Self>, label: &str, connection: ffi::duckdb_connection) -> ActivityGuard {
-        *self.0.lock() = Some(Running { label: label.into(), since: Instant::now(), connection });
+        *self.running.lock() = Some(Running { label: label.into(), since: Instant::now(), connection });
         ActivityGuard(self.clone())
     }
 
     pub(super) fn end(&self) {
-        *self.0.lock() = None;
+        *self.running.lock() = None;
     }
 
     /// Returns the label and the duration of the current activity.
     pub fn current(&self) -> Option<(String, Duration)> {
-        self.0.lock().as_ref().map(|running| (running.label.clone(), running.since.elapsed()))
+        self.running.lock().as_ref().map(|running| (running.label.clone(), running.since.elapsed()))
+    }
+
+    /// Records that the session is not waiting now. Each new statement does so.
+    pub fn record_progress(&self) {
+        *self.last_progress.lock() = Some(Instant::now());
+    }
+
+    /// Declares that statements may take minutes, until the result is dropped.
+    #[must_use]
+    pub fn bulk_work(&self) -> Arc<()> {
+        self.bulk.clone()
+    }
+
+    /// Returns the time since the last progress, if a working session should have made more.
+    pub fn overdue(&self) -> Option<Duration> {
+        let is_bulk = Arc::strong_count(&self.bulk) > 1 || self.running.lock().is_some();
+        let max = if is_bulk { MAX_BULK_STATEMENT_TIME } else { MAX_STATEMENT_TIME };
+        self.last_progress.lock().map(|last| last.elapsed()).filter(|time| *time > max)
     }
 
     /// Interrupts the running statement if `test` accepts the activity's label and duration.
     pub fn interrupt_if(&self, test: impl FnOnce(&str, Duration) -> bool) {
-        if let Some(running) = self.0.lock().as_ref().filter(|running| test(&running.label, running.since.elapsed())) {
+        if let Some(running) =
+            self.running.lock().as_ref().filter(|running| test(&running.label, running.since.elapsed()))
+        {
             // SAFETY: the lock delays `end`, so the connection is open.
             unsafe { ffi::duckdb_interrupt(running.connection) };
         }

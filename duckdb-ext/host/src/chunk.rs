@@ -8,7 +8,6 @@ use std::ptr;
 use libduckdb_sys as ffi;
 
 use super::Session;
-use super::calls;
 use super::error::database_error;
 use super::owned::{Appender, DataChunk};
 use super::session::reason;
@@ -34,7 +33,6 @@ impl TableWriter {
     /// Fails if the table is missing or has an unsupported column type.
     pub fn open(session: &Session, catalog: &str, schema: &str, table: &str) -> Result<TableWriter> {
         let name = format!("append to {catalog}.{schema}.{table}");
-        let _call = calls::enter();
         let fail = |message: &str| database_error(message, &name);
         let c_string = |text: &str| CString::new(text).map_err(|_| fail("a name holds a NUL byte"));
         let (c_catalog, c_schema, c_table) = (c_string(catalog)?, c_string(schema)?, c_string(table)?);
@@ -110,7 +108,6 @@ impl TableWriter {
         if self.filled > 0 {
             self.append()?;
         }
-        let _call = calls::enter();
         // SAFETY: the appender is open; closing flushes it, and drop destroys it.
         match unsafe { ffi::duckdb_appender_close(self.appender.0) } {
             ffi::duckdb_state_DuckDBSuccess => Ok(()),
@@ -119,7 +116,6 @@ impl TableWriter {
     }
 
     fn append(&mut self) -> Result<()> {
-        let _call = calls::enter();
         // The position is reset even if the append fails.
         let filled = std::mem::take(&mut self.filled);
         // SAFETY: chunk and appender are alive and of the same column types; resetting allows the

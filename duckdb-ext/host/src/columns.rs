@@ -7,9 +7,9 @@ use std::ptr;
 
 use libduckdb_sys as ffi;
 
+use super::Session;
 use super::owned::{Appender, Description, LogicalType, take_text};
 use super::vector::column_type_of;
-use super::{Session, calls};
 use maniac_model::schema::ColumnType;
 
 /// Returns the names and types of the columns as the session's transaction sees them, or `None` if
@@ -23,7 +23,6 @@ pub fn columns(
     let [catalog, schema, table] = [catalog, schema, table].map(|name| CString::new(name).ok());
     let (catalog, schema, table) = (catalog?, schema?, table?);
     let (catalog, schema, table) = (catalog.as_ptr(), schema.as_ptr(), table.as_ptr());
-    let _call = calls::enter();
     let mut description = Description(ptr::null_mut());
     // The appender only supplies the column types, which the stable API's table description lacks.
     let mut appender = Appender(ptr::null_mut());

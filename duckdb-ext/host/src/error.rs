@@ -22,11 +22,6 @@ pub(crate) fn internal_error(message: String, statement: &str) -> Error {
     Error::Database { class: ErrorClass::Internal, cause: None, message, statement: statement.to_string() }
 }
 
-/// Returns true if `postgres_query` has refused a database of another type.
-pub(crate) fn is_not_postgres(error: &Error) -> bool {
-    error.summary().contains("does not refer to a Postgres database")
-}
-
 /// Returns true if a message says that DuckDB has reached its memory limit.
 pub fn is_out_of_memory(message: &str) -> bool {
     // The message of an appender lacks the class.
@@ -48,6 +43,15 @@ fn class(message: &str) -> ErrorClass {
     }
 }
 
+/// The words with which DuckDB, SQLite and PostgreSQL reject the second of two commits to a lake.
+const LOST_COMMITS: [&str; 5] = [
+    "Duplicate key \"snapshot_id",
+    "UNIQUE constraint",
+    "Conflict on",
+    "ducklake_snapshot_pkey",
+    "could not serialize",
+];
+
 fn cause(message: &str) -> Option<DatabaseCause> {
     let has = |phrase| message.contains(phrase);
     let detail = message.split_once("Error: ").map_or(message, |(_, detail)| detail);
@@ -57,15 +61,14 @@ fn cause(message: &str) -> Option<DatabaseCause> {
         DatabaseCause::MissingColumn(column.to_string())
     } else if has("has been invalidated") && !message.starts_with("Constraint Error") {
         DatabaseCause::Invalidated
+    } else if has("maximum retry count of 0 ") && LOST_COMMITS.into_iter().any(has) {
+        DatabaseCause::SnapshotTaken
     } else if has("violates primary key constraint") {
         DatabaseCause::DuplicateKey
     } else if has("Cannot CHECKPOINT") {
         DatabaseCause::CheckpointBlocked
     } else if has("has been locked") {
         DatabaseCause::ConfigurationLocked
-    } else if has("ducklake_inlined_") && (has("does not exist") || has("no such table")) {
-        // A lake's catalog may be in DuckDB, PostgreSQL or SQLite.
-        DatabaseCause::MissingInlinedTable
     } else if has("does not exist") {
         DatabaseCause::MissingObject
     } else {
@@ -109,12 +112,13 @@ mod tests {
             ),
             ("TransactionContext Error: Cannot CHECKPOINT: there are other write transactions", CheckpointBlocked),
             ("Invalid Input Error: the configuration has been locked", ConfigurationLocked),
-            ("no such table: ducklake_inlined_data_1_5", MissingInlinedTable),
+            ("Exceeded the maximum retry count of 0 set: Duplicate key \"snapshot_id: 6\"", SnapshotTaken),
             ("Catalog Error: Table with name t does not exist!", MissingObject),
             ("Binder Error: Referenced column \"a b\" not found in FROM clause!", MissingColumn("a b".into())),
         ] {
             assert_eq!(cause(message), Some(expected), "{message}");
         }
+        assert_eq!(cause("Exceeded the maximum retry count of 0 set: server closed the connection"), None);
         assert_eq!(cause("Parser Error: syntax error"), None);
     }
 }

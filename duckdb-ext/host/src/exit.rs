@@ -59,11 +59,6 @@ pub fn busy() -> Option<Busy> {
     Some(Busy { _gate: gate, _thread: PhantomData })
 }
 
-/// Returns true if the process is exiting.
-pub fn is_ending() -> bool {
-    ENDING.load(Ordering::Acquire)
-}
-
 /// Returns true if an exit is waiting for this thread.
 pub fn is_awaited() -> bool {
     ENDING.load(Ordering::Acquire) && BUSY.try_with(|busy| busy.get() > 0).unwrap_or(false)

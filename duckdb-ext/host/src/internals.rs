@@ -3,12 +3,10 @@
 //!
 //! Neither layout is assumed. Each is located by an experiment in the running host, and is reported
 //! as unknown if the experiment fails. Nothing is written, and the search reads through the kernel,
-//! so a wrong address cannot crash the host. Nothing is read in a version that has not been tested.
-//! See docs/design/073-closed-instances.md.
+//! so a wrong address cannot crash the host. See docs/design/073-closed-instances.md.
 
 #![allow(unsafe_code)]
 
-use std::ffi::CStr;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use libduckdb_sys as ffi;
@@ -17,14 +15,6 @@ use maniac_disk::os::peek;
 const WORD: usize = size_of::<usize>();
 /// The part of a client context that is searched, in bytes.
 const CONTEXT_BYTES: usize = 1024;
-
-/// The versions on which the tests run. docs/limits.md lists them too.
-const TESTED_VERSIONS: [&CStr; 4] = [c"v1.5.5", c"v1.5.6", c"v2.0.0", c"v2.0.1"];
-
-fn is_tested_version() -> bool {
-    // SAFETY: DuckDB returns a static text that ends with NUL.
-    TESTED_VERSIONS.contains(&unsafe { CStr::from_ptr(ffi::duckdb_library_version()) })
-}
 
 fn pointer_at(address: usize) -> Option<usize> {
     peek(address).map(usize::from_ne_bytes)
@@ -37,9 +27,9 @@ pub struct Caller(usize);
 impl Caller {
     /// # Safety
     /// `info` is a valid bind info.
-    pub(super) unsafe fn of(info: ffi::duckdb_bind_info) -> Option<Caller> {
+    pub(super) unsafe fn of(info: ffi::duckdb_bind_info) -> Caller {
         // SAFETY: a bind info begins with a pointer. What that points to is read with `peek` only.
-        is_tested_version().then(|| Caller(unsafe { info.cast::<usize>().read() }))
+        Caller(unsafe { info.cast::<usize>().read() })
     }
 
     /// Returns the offsets that may hold the auto-commit flag: those after a pointer to the
@@ -68,7 +58,7 @@ impl References {
         connect: impl FnOnce() -> T,
     ) -> (Option<References>, T) {
         // The counts of Apple's libc++ start at zero, which the experiment would not notice.
-        if cfg!(target_os = "macos") || !is_tested_version() {
+        if cfg!(target_os = "macos") {
             return (None, connect());
         }
         // The handle points to an object that holds a shared pointer to the instance.

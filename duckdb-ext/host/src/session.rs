@@ -17,19 +17,20 @@ use super::activity::{Activity, ActivityGuard};
 use super::catalog_cache::{CatalogCache, TextRow};
 use super::ddl_guard::{DdlGuard, GuardSlot};
 use super::error::{database_error, internal_error};
+use super::exit;
 use super::handles::{Handle, HandleRegistry};
 use super::internals::References;
 use super::owned::{Query, Statement};
-use super::result_columns::columns_of;
-use super::{calls, exit};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::sql::{AsSql, SqlPart, sql};
 
 /// The only statement that may start while the process exits.
 const ROLLBACK: &str = "ROLLBACK";
 
-/// The polling interval while another thread runs a statement's last task.
-const TASK_PAUSE: Duration = Duration::from_micros(20);
+/// The bounds of the polling interval while another thread runs a statement's last task. The
+/// interval grows, because that thread may wait for a network.
+const MIN_TASK_PAUSE: Duration = Duration::from_micros(20);
+const MAX_TASK_PAUSE: Duration = Duration::from_millis(2);
 
 /// The maximum number of cached plans per session.
 const PLANS: usize = 256;
@@ -109,8 +110,7 @@ impl Session {
             match error.database_cause() == Some(&DatabaseCause::ConfigurationLocked) {
                 true => Error::input(format!(
                     "the mirror must change {name} on its own connection: before you set lock_configuration, run \
-                 SET allowed_configs = ['ducklake_default_data_inlining_row_limit', 'ducklake_max_retry_count', \
-                 'default_order']"
+                 SET allowed_configs = ['ducklake_max_retry_count', 'default_order']"
                 )),
                 false => error,
             }
@@ -223,15 +223,12 @@ impl Session {
         self.execute(sql)?.rows(sql.as_sql())
     }
 
-    /// Runs a query to its end, passes each row to `visit`, and returns the names of the columns.
+    /// Runs a query to its end, and passes each row to `visit`.
     ///
     /// # Errors
     /// Fails like `query`, or with the error of `visit`.
-    pub fn for_each_row(&self, sql: impl AsSql, visit: &mut dyn FnMut(TextRow) -> Result<()>) -> Result<Vec<String>> {
-        let mut result = self.execute(sql)?;
-        // SAFETY: the guard keeps the result alive.
-        let names = unsafe { columns_of(result.raw()) }.into_iter().map(|(name, _)| name).collect();
-        result.for_each_row(sql.as_sql(), visit).map(|()| names)
+    pub fn for_each_row(&self, sql: impl AsSql, visit: &mut dyn FnMut(TextRow) -> Result<()>) -> Result<()> {
+        self.execute(sql)?.for_each_row(sql.as_sql(), visit)
     }
 
     /// Returns the first value of a query, or `None` if it has no row or the value is NULL.
@@ -326,7 +323,7 @@ impl Session {
 
     fn prepare(&self, sql: &str) -> Result<Statement> {
         self.guard.check(sql)?;
-        let _call = calls::enter();
+        self.activity.record_progress();
         let text = CString::new(sql).map_err(|_| failed(sql, "a statement holds a NUL byte"))?;
         let mut statement = Statement(ptr::null_mut());
         // SAFETY: the connection is open and the text ends with NUL. Dropping `statement` destroys
@@ -369,7 +366,6 @@ fn only_value(rows: Vec<TextRow>) -> Option<String> {
 
 impl Statement {
     fn start(&self, sql: &str) -> Result<Query> {
-        let _call = calls::enter();
         let mut query = Query(ptr::null_mut());
         // SAFETY: the statement is valid. Dropping `query` destroys the pending result, which
         // DuckDB allocates even if the call fails.
@@ -423,7 +419,7 @@ unsafe impl Send for Pending {}
 impl Pending {
     /// Runs the statement's tasks on this thread until it completes.
     pub fn finish(self, sql: &str) -> Result<ResultGuard> {
-        let _call = calls::enter();
+        let mut pause = MIN_TASK_PAUSE;
         // SAFETY: the query is `self`'s, and the result is destroyed by its guard even when the
         // statement failed.
         unsafe {
@@ -443,7 +439,10 @@ impl Pending {
                 // Another thread has the remaining task. DuckDB's own loop would spin here, which
                 // starves that thread on a machine with few cores.
                 if state == ffi::duckdb_pending_state_DUCKDB_PENDING_NO_TASKS_AVAILABLE {
-                    thread::sleep(TASK_PAUSE);
+                    thread::sleep(pause);
+                    pause = MAX_TASK_PAUSE.min(pause + pause / 8);
+                } else {
+                    pause = MIN_TASK_PAUSE;
                 }
             }
             let mut result = ResultGuard(mem::zeroed());

@@ -110,7 +110,7 @@ impl Args {
     /// `info` is a valid bind info of a function with these parameters.
     pub(super) unsafe fn take(info: ffi::duckdb_bind_info, parameters: &[Parameter]) -> Args {
         // SAFETY: guaranteed by the caller.
-        let mut args = Args { caller: unsafe { Caller::of(info) }, ..Args::default() };
+        let mut args = Args { caller: Some(unsafe { Caller::of(info) }), ..Args::default() };
         for parameter in parameters {
             // SAFETY: guaranteed by the caller; the values are owned by the callee of `take_value`.
             unsafe {

@@ -238,7 +238,7 @@ pub(super) fn logical_type_of(column: ColumnType) -> LogicalType {
         ColumnType::Blob | ColumnType::Wkb => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB,
         ColumnType::Date => ffi::DUCKDB_TYPE_DUCKDB_TYPE_DATE,
         ColumnType::Time => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIME,
-        ColumnType::Timestamp => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP,
+        ColumnType::Timestamp | ColumnType::CoreDataTime => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP,
         ColumnType::Uuid => ffi::DUCKDB_TYPE_DUCKDB_TYPE_UUID,
         ColumnType::Vector(Element::Float) => ffi::DUCKDB_TYPE_DUCKDB_TYPE_FLOAT,
         ColumnType::Vector(Element::TinyInt) => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TINYINT,

@@ -22,7 +22,7 @@ use crate::table::History;
 
 /// What a publication shows.
 pub struct Publication {
-    /// The source's version that the lake has. None of its rows or deletions may be inlined.
+    /// The source's version that the lake has.
     pub version: Version,
     /// The tables and views. Published tables that are not among them are dropped.
     pub relations: Vec<Relation>,
@@ -117,7 +117,7 @@ impl Publisher {
         outcome
     }
 
-    fn read(&self, connection @ Connection { session, target, owner, .. }: &Connection) -> Result<Published> {
+    fn read(&self, connection @ Connection { session, target, .. }: &Connection) -> Result<Published> {
         let lake = Lake::find(session, target)?;
         let records = Records { session, lake: &lake };
         let (head, tables) = in_transaction(connection, || records.read())?;
@@ -125,7 +125,7 @@ impl Publisher {
         state.list(connection, &self.listing);
         // The listing must precede the check, because a new owner's files are not orphans.
         let files = list_own_files(session, &state.lake)?;
-        state::check_owner(session, target, owner)?;
+        state::check_owner(connection)?;
         let records = Records { session, lake: &state.lake };
         if state.lacks_files(&files) {
             tracing::warn!("published files are missing; publishing all tables again");
@@ -151,7 +151,7 @@ impl Published {
 
     /// Returns the errors of the tables that failed. After `Err`, the state is unknown.
     fn publish(&mut self, connection: &Connection, publication: &Publication) -> Result<Vec<Error>> {
-        let Connection { session, target, owner, .. } = connection;
+        let Connection { session, .. } = connection;
         let lake_tables = self.lake.tables(session)?;
         let time_ms = now_ms().max(self.head.time_ms + 1);
         let run = Run { connection, publication, lake_tables, time_ms };
@@ -174,7 +174,7 @@ impl Published {
             return Ok(failures);
         }
         // The files that were read have the mirror's version only if nobody else has written yet.
-        state::check_owner(session, target, owner)?;
+        state::check_owner(connection)?;
         let (records, head) = (Records { session, lake: &self.lake }, Head { version, time_ms });
         in_transaction(connection, || {
             records.advance(self.head, head)?;

@@ -7,9 +7,6 @@ pub struct Capabilities {
     pub costs: &'static Costs,
     /// True if one transaction can alter a table and then rename it.
     pub renames_altered: bool,
-    /// For `maniac_status`: `on` if small inserts may bypass the DuckLake extension, otherwise
-    /// `off: ` and the reason. `None` if the sink is not a lake.
-    pub direct_writes: Option<String>,
 }
 
 /// Costs in nanoseconds, measured for design notes 029 and 037 on a table with one

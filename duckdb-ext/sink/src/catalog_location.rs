@@ -4,8 +4,6 @@ use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, literal, sql};
 
-use crate::faults::Faults;
-
 /// The database and the schema that contain a lake's catalog.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CatalogLocation {
@@ -15,34 +13,38 @@ pub struct CatalogLocation {
     pub schema: String,
     /// True if the database is in PostgreSQL.
     pub is_postgres: bool,
-    /// The bugs of the DuckLake that has attached it.
-    pub(crate) faults: Faults,
+    /// True if the database is a SQLite file, which stores times as text.
+    pub is_sqlite: bool,
+    /// True if the lake's data path is a URL.
+    pub has_remote_files: bool,
 }
 
 impl CatalogLocation {
     /// Asks DuckLake for the location, and verifies it. The session must have no open transaction.
     pub(crate) fn resolve(session: &Session, lake: &str) -> Result<CatalogLocation> {
-        let faults = Faults::of(&session.value("SELECT version()")?.unwrap_or_default());
         let settings = sql!("FROM ducklake_settings({})", literal(lake));
         // No function reports the location, but DuckLake puts it into the message for this time.
         let probe = sql!("FROM {}.main.t AT (TIMESTAMP => {})", ident(lake), literal("<{METADATA_CATALOG}>"));
         let named = session.bind(&probe).err().and_then(|error| parse_names(&error.to_string()));
         let is_named = named.is_some();
-        let is_postgres = session.value(&sql!("SELECT catalog_type {settings}"))?.as_deref() == Some("postgres");
+        let row = session.query(&sql!("SELECT catalog_type, data_path {settings}"))?.concat();
+        let is_postgres = row[0].as_deref() == Some("postgres");
+        let has_remote_files = row[1].as_ref().is_some_and(|path| path.contains("://") && !path.starts_with("file:"));
         let default_schema = if is_postgres { "public" } else { "main" };
         let (catalog, schema) = named.unwrap_or_else(|| (format!("__ducklake_metadata_{lake}"), default_schema.into()));
-        let location = CatalogLocation { catalog, schema, is_postgres, faults };
+        let location = CatalogLocation { catalog, schema, is_postgres, is_sqlite: false, has_remote_files };
         let snapshot = session.value(&sql!("SELECT id::VARCHAR FROM {}.main.current_snapshot()", ident(lake)))?;
         // The default location may belong to another lake, which has another data path.
         let verified = session.value(&sql!(
-            "SELECT 'verified' FROM {} WHERE snapshot_id >= {} AND ({is_named} OR (SELECT data_path {settings}) IN \
+            "SELECT typeof(snapshot_time) FROM {} WHERE snapshot_id >= {} AND ({is_named} OR (SELECT data_path {settings}) IN \
              (SELECT value FROM {} WHERE key = 'data_path')) LIMIT 1",
             location.table("ducklake_snapshot"),
             Sql::unchecked(snapshot.unwrap_or_default()),
             location.table("ducklake_metadata"),
         ));
         match verified {
-            Ok(Some(_)) => Ok(location),
+            // DuckLake reports the type `duckdb` for a file that DuckDB has recognized as SQLite's.
+            Ok(Some(time_type)) => Ok(CatalogLocation { is_sqlite: time_type == "VARCHAR", ..location }),
             Err(error) if is_named => Err(error),
             _ => Err(Error::input(format!(
                 "the catalog of the lake {lake} is not in {}, and a mirror must read it: attach the lake without \

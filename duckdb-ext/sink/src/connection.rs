@@ -1,7 +1,6 @@
 //! The connection on which a mirror writes to its target.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use super::{Continuity, Locators, Owner, SchemaPin, Target};
 use maniac_host::sessions::Lease;
@@ -25,9 +24,6 @@ pub struct Connection {
     pub locators: Locators,
     /// Checks every commit to a lake. `None` for native tables.
     pub continuity: Option<Mutex<Continuity>>,
-    /// True if a transaction has tried to close the state row since a batch last opened it. A commit
-    /// that reports an error may have succeeded, so only the next opening clears the flag.
-    pub may_have_closed_row: AtomicBool,
 }
 
 impl Connection {
@@ -79,4 +75,23 @@ impl Connection {
         }
         self.session.release_guard().and(ended)
     }
+}
+
+/// Runs a transaction, and repeats it if its [`SchemaPin`] has aborted it, or if another client has
+/// taken its snapshot id.
+///
+/// # Errors
+/// Returns the error of the last attempt.
+pub fn repeat_aborted<T>(mut transaction: impl FnMut() -> Result<T>) -> Result<T> {
+    const MAX_ATTEMPTS: u32 = 20;
+    for _ in 1..MAX_ATTEMPTS {
+        let outcome = transaction();
+        match outcome.as_ref().err().and_then(|error| error.database_cause()) {
+            Some(cause @ (DatabaseCause::SchemaReloaded | DatabaseCause::SnapshotTaken)) => {
+                tracing::debug!(?cause, "repeating a transaction");
+            }
+            _ => return outcome,
+        }
+    }
+    transaction()
 }

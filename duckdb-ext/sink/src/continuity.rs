@@ -13,11 +13,12 @@
 
 use maniac_base::Kind;
 use maniac_host::Session;
-use maniac_model::error::{Error, Result};
+use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::source::{Identity, now_ms};
 use maniac_model::sql::{Sql, literal, sql};
 
 use crate::Target;
+use crate::ducklake::metadata::{MetadataWriter, Snapshot};
 use crate::lake_files::{LakeFiles, number};
 
 /// The number of ids that are skipped after a set-back, beyond the highest one that the mirror has
@@ -48,16 +49,6 @@ impl Discontinuity {
         let (lake, mirror) = (&target.catalog, target.display_name());
         Error::with_kind(Kind::Unavailable, format!("the catalog of {lake} {event}: {mirror} repairs itself"))
     }
-}
-
-/// A row of `ducklake_snapshot`.
-#[derive(Clone, Copy, Default)]
-struct Snapshot {
-    id: i64,
-    time_us: i64,
-    schema_version: i64,
-    next_catalog_id: i64,
-    next_file_id: i64,
 }
 
 /// The evidence that a lake still has a mirror's commits.
@@ -93,7 +84,7 @@ impl Continuity {
         let schema = serde_json::Value::from(target.schema.as_str());
         let mut continuity = Continuity {
             files: LakeFiles::new(session, target, catalog)?,
-            is_on_server: target.location.as_ref().is_some_and(|location| location.is_postgres),
+            is_on_server: target.is_in_postgres(),
             attachment: None,
             label: format!(
                 "\"store\": \"{}\", \"branch_id\": {}, \"schema\": {schema}",
@@ -167,9 +158,7 @@ impl Continuity {
             return Ok(());
         }
         self.check_restored(session)?;
-        // A commit that is still under way cannot succeed once its snapshot id is taken. DuckLake
-        // also mistakes a broken connection for a table without inlined deletions, and believes
-        // that until the next snapshot.
+        // A commit that is still under way cannot succeed once its snapshot id is taken.
         let next = Snapshot { id: self.anchor.id + 1, ..self.anchor };
         let added = session.in_transaction(|| self.add_snapshot(session, next, 0));
         self.check_commits(session)?;
@@ -224,7 +213,8 @@ impl Continuity {
         }
         self.files.save_new(session, self.began_ms)?;
         let before = self.last_committed(session)?;
-        commit().inspect_err(|_| self.mark_in_doubt())?;
+        commit()
+            .inspect_err(|error| self.is_in_doubt |= error.database_cause() != Some(&DatabaseCause::SnapshotTaken))?;
         // A transaction without changes creates no snapshot.
         self.unseen_mark = (self.last_committed(session).ok() != Some(before)).then(|| self.mark());
         Ok(())
@@ -357,18 +347,11 @@ impl Continuity {
         })
     }
 
-    /// Adds a snapshot that changes nothing, after `skipped` unused ids. DuckLake needs a list of
-    /// changes, and no table has the id 0.
+    /// Adds a snapshot that changes nothing, after `skipped` unused ids.
     fn add_snapshot(&self, session: &Session, snapshot: Snapshot, skipped: i64) -> Result<()> {
-        let Snapshot { id, schema_version, next_catalog_id, next_file_id, time_us } = snapshot;
-        let (catalog, extra) = (&self.files.catalog, literal(&format!("{{{}, \"skipped\": {skipped}}}", self.label)));
         // Times must rise with the ids, whatever this machine's clock says.
-        let time_us = time_us + 1 + skipped.signum();
-        session.run(&sql!(
-            "INSERT INTO {catalog}.ducklake_snapshot \
-             VALUES ({id}, make_timestamptz({time_us}), {schema_version}, {next_catalog_id}, {next_file_id})"
-        ))?;
-        let changes = sql!("{id}, 'altered_table:0', 'maniac', 'catalog checked after a failure', {extra}");
-        session.run(&sql!("INSERT INTO {catalog}.ducklake_snapshot_changes VALUES ({changes})")).map(drop)
+        let snapshot = Snapshot { time_us: snapshot.time_us + 1 + skipped.signum(), ..snapshot };
+        let extra_info = format!("{{{}, \"skipped\": {skipped}}}", self.label);
+        MetadataWriter::open(session, &self.files.catalog)?.add_snapshot(snapshot, &extra_info)
     }
 }

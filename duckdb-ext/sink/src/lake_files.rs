@@ -13,9 +13,10 @@ use maniac_model::schema::{
     STATE_TABLE, VIEWS_TABLE,
 };
 use maniac_model::source::now_ms;
-use maniac_model::sql::{Joined, Sql, literal, literals, sql};
+use maniac_model::sql::{Sql, literal, literals, sql};
 
 use crate::Target;
+use crate::ducklake::metadata::MetadataWriter;
 
 /// The metadata tables whose rows the source cannot supply.
 pub const DEFINITION_TABLES: [&str; 7] =
@@ -38,10 +39,8 @@ pub struct LakeFiles {
     directory: Option<String>,
     /// The history tables, whose new files are always saved.
     pub histories: BTreeSet<String>,
-    /// The tables that are being flushed. Their new files are small, and saving them avoids a load.
-    pub(crate) flushed: Vec<String>,
-    /// False if the current transaction is known not to write metadata tables.
-    pub(crate) writes_metadata: bool,
+    /// The metadata tables that the current transaction may write.
+    pub(crate) written: Vec<&'static str>,
 }
 
 impl LakeFiles {
@@ -54,13 +53,17 @@ impl LakeFiles {
             data_path: data_path.unwrap_or_default(),
             directory: None,
             histories: BTreeSet::new(),
-            flushed: Vec::new(),
-            writes_metadata: true,
+            written: Vec::new(),
         })
     }
 
     pub(crate) fn begin(&mut self) {
-        self.writes_metadata = true;
+        self.written = [&DEFINITION_TABLES[..], &[STATE_TABLE, COLUMNS_TABLE]].concat();
+    }
+
+    /// Declares that the transaction writes no metadata table but `table`, which saves listings.
+    pub(crate) fn writes_only(&mut self, table: &str) {
+        self.written.retain(|known| *known == table);
     }
 
     /// Returns a relation with the schema's `schema_id` and `directory`.
@@ -101,17 +104,14 @@ impl LakeFiles {
     /// Replaces the spare file, if files that need a copy were written since `since_ms`.
     pub(crate) fn save_new(&mut self, session: &Session, since_ms: i64) -> Result<()> {
         let Some(schema) = self.directory(session)? else { return Ok(()) };
-        let names: Vec<&String> = self.histories.iter().chain(&self.flushed).collect();
+        let names = &self.histories;
         // The catalog does not list the tables that this transaction creates.
         let mut directories: BTreeSet<String> = names.iter().map(|name| format!("{schema}{name}/")).collect();
         if !names.is_empty() {
             let known = sql!("SELECT directory FROM {} WHERE table_name IN ({})", self.tables(), literals(names));
             directories.extend(texts(session, &known)?);
         }
-        if self.writes_metadata && self.flushed.is_empty() {
-            let tables = DEFINITION_TABLES.iter().chain(&[STATE_TABLE, COLUMNS_TABLE]);
-            directories.extend(tables.map(|table| format!("{schema}{table}/")));
-        }
+        directories.extend(self.written.iter().map(|table| format!("{schema}{table}/")));
         let (first, last) = (name_at(since_ms), name_at(now_ms()));
         let common = first.bytes().zip(last.bytes()).take_while(|(one, other)| one == other).count();
         let mut new = list(session, directories.iter().map(|directory| format!("{directory}{}", &first[..common])))?;
@@ -197,11 +197,7 @@ impl LakeFiles {
     /// Removes data files from the newest snapshot, so that the rest of their table can be read.
     /// Its statistics are wrong until the caller replaces the table.
     pub fn abandon(&self, session: &Session, files: &[i64]) -> Result<()> {
-        let (catalog, files) = (&self.catalog, files.iter().joined(", "));
-        let newest = sql!("(SELECT max(snapshot_id) FROM {catalog}.ducklake_snapshot)");
-        let end =
-            sql!("UPDATE {catalog}.ducklake_data_file SET end_snapshot = {newest} WHERE data_file_id IN ({files})");
-        session.run(&end).map(drop)
+        MetadataWriter::open(session, &self.catalog)?.abandon_files(files)
     }
 }
 

@@ -33,7 +33,6 @@ mod continuity;
 pub mod copy_cost;
 pub mod delta;
 mod ducklake;
-mod faults;
 mod forking;
 mod key_filter;
 mod lake_files;
@@ -56,11 +55,9 @@ mod wal;
 
 pub use capabilities::{Capabilities, Costs};
 pub use catalog_location::CatalogLocation;
-pub use connection::Connection;
+pub use connection::{Connection, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
-pub use ducklake::{
-    AUTHOR, CatalogFiles, Pins, applied_time, applied_version, history, own_snapshot_filter, snapshot_at_version,
-};
+pub use ducklake::{AUTHOR, CatalogFiles, Pins, history, own_snapshot_filter, snapshot_at_version, upgrade};
 pub use forking::Fork;
 pub use key_filter::{KEY_FILTER, KeyFilter};
 pub use lake_files::{DEFINITION_TABLES, LakeFiles, MissingFiles};
@@ -74,7 +71,5 @@ pub use rows_job::RowsJob;
 pub use schema_pin::SchemaPin;
 pub use target::Target;
 pub use tiered::PROBE;
-pub use traits::{
-    Batch, Committed, Drift, Forking, Maintain, Prepared, RowWriter, SchemaWriter, Sink, Tier, Transactional, versions,
-};
+pub use traits::{Batch, Drift, Forking, Maintain, RowWriter, SchemaWriter, Sink, Tier, Transactional, versions};
 pub use wal::Wal;

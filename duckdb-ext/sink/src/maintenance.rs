@@ -11,11 +11,17 @@ pub struct MaintenanceSettings {
     pub every: Duration,
     /// How long the mirror's snapshots are kept.
     pub keep: Duration,
+    /// The age up to which no snapshot is thinned.
+    pub thin_after: Duration,
 }
 
 impl Default for MaintenanceSettings {
     fn default() -> MaintenanceSettings {
-        MaintenanceSettings { every: Duration::from_secs(60), keep: Duration::from_secs(7 * 24 * 60 * 60) }
+        MaintenanceSettings {
+            every: Duration::from_secs(60),
+            keep: Duration::from_secs(7 * 24 * 60 * 60),
+            thin_after: Duration::from_hours(2),
+        }
     }
 }
 
@@ -26,6 +32,8 @@ pub struct MaintenanceChange {
     pub every: Option<Duration>,
     /// Overrides [`MaintenanceSettings::keep`].
     pub keep: Option<Duration>,
+    /// Overrides [`MaintenanceSettings::thin_after`].
+    pub thin_after: Option<Duration>,
 }
 
 impl MaintenanceChange {
@@ -36,23 +44,24 @@ impl MaintenanceChange {
 
     /// Returns `stored` with the overrides applied.
     pub fn of(self, stored: MaintenanceSettings) -> MaintenanceSettings {
-        MaintenanceSettings { every: self.every.unwrap_or(stored.every), keep: self.keep.unwrap_or(stored.keep) }
+        MaintenanceSettings {
+            every: self.every.unwrap_or(stored.every),
+            keep: self.keep.unwrap_or(stored.keep),
+            thin_after: self.thin_after.unwrap_or(stored.thin_after),
+        }
     }
 }
 
 /// A maintenance step. Its name in SQL is the variant's name in lowercase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MaintenanceStep {
-    /// Writes inlined rows and deletions to files.
-    Flush,
     /// Rewrites files that have many deleted rows.
     Rewrite,
     /// Merges small files.
     Merge,
     /// Moves old files of a tiered mirror to cold storage.
     Move,
-    /// Expires the mirror's snapshots after their retention period, and thins them out after an
-    /// hour.
+    /// Expires the mirror's snapshots after their retention period, and thins the others.
     Expire,
     /// Deletes unreferenced files after a grace period.
     Clean,
@@ -60,20 +69,13 @@ pub enum MaintenanceStep {
 
 impl MaintenanceStep {
     /// All steps, in execution order.
-    pub const ALL: [MaintenanceStep; 6] = [
-        MaintenanceStep::Flush,
+    pub const ALL: [MaintenanceStep; 5] = [
         MaintenanceStep::Rewrite,
         MaintenanceStep::Merge,
         MaintenanceStep::Move,
         MaintenanceStep::Expire,
         MaintenanceStep::Clean,
     ];
-
-    /// Returns true if the step moves rows between files. No other applier may take over during
-    /// such a step.
-    pub fn compacts(self) -> bool {
-        matches!(self, MaintenanceStep::Flush | MaintenanceStep::Rewrite | MaintenanceStep::Merge)
-    }
 }
 
 impl fmt::Display for MaintenanceStep {
@@ -110,6 +112,6 @@ pub struct StepReport {
     pub name: String,
     /// The amount of work, in `unit`.
     pub count: u64,
-    /// One of `rows`, `files` and `snapshots`.
+    /// Either `files` or `snapshots`.
     pub unit: &'static str,
 }

@@ -12,6 +12,7 @@ fn commit(rows: Vec<RowChange>) -> Commit {
         first: Version(1),
         transactions: 1,
         time_ms: 0,
+        spans_gap: false,
         schema: None,
         unreadable: None,
         tables,

@@ -11,21 +11,15 @@ use maniac_model::error::{Error, Result};
 
 /// Opens the sink for the connection's target.
 ///
-/// - `direct_writes` lets small inserts bypass the DuckLake extension.
 /// - `low_lag` indexes larger native tables during their load.
 /// - `link` makes the sink one tier of a tiered mirror.
 ///
 /// # Errors
 /// Returns an input error if the target has rows in a lake tier but `link` is `None`. Also fails if
 /// DuckDB rejects a statement.
-pub fn open(
-    connection: Connection,
-    direct_writes: bool,
-    low_lag: bool,
-    link: Option<Arc<TierLink>>,
-) -> Result<Box<dyn Sink>> {
+pub fn open(connection: Connection, low_lag: bool, link: Option<Arc<TierLink>>) -> Result<Box<dyn Sink>> {
     if connection.target.lake {
-        return Ok(Box::new(DuckLakeSink::new(connection, direct_writes, link)?));
+        return Ok(Box::new(DuckLakeSink::new(connection, link)?));
     }
     let merged = MergedTable::read(&connection)?;
     match link {

@@ -18,8 +18,6 @@ use maniac_model::sql::{Sql, literal, sql};
 
 use crate::target::Target;
 
-const MAX_ATTEMPTS: u32 = 20;
-
 /// Holds the schemas that the DDL statements of one transaction have used.
 pub struct SchemaPin {
     target: Target,
@@ -30,28 +28,12 @@ pub struct SchemaPin {
 }
 
 impl SchemaPin {
-    /// Guards the transaction that `session` has just begun, if the target needs that.
+    /// Guards the transaction that `session` has just begun, if the target is a lake.
     pub fn install(session: &Lease, target: &Target) {
-        if target.location.as_ref().is_some_and(|location| location.faults.frees_schemas) {
+        if target.lake {
             let pin = SchemaPin { target: target.clone(), pool: session.pool(), holder: None, pinned: None };
             session.guard_ddl(Box::new(pin));
         }
-    }
-
-    /// Repeats a transaction that its pin has aborted.
-    ///
-    /// # Errors
-    /// Returns the error of the last attempt.
-    pub fn retry<T>(mut transaction: impl FnMut() -> Result<T>) -> Result<T> {
-        for _ in 1..MAX_ATTEMPTS {
-            match transaction() {
-                Err(error) if error.database_cause() == Some(&DatabaseCause::SchemaReloaded) => {
-                    tracing::info!("repeating a transaction, because DuckLake has reloaded its schema");
-                }
-                outcome => return outcome,
-            }
-        }
-        transaction()
     }
 
     /// One schema is enough, because DuckLake loads all schemas together.

@@ -5,10 +5,8 @@
 //!
 //! The state row guarantees that each batch is applied exactly once. A batch updates it only if it
 //! holds the expected version and the applier's token. A repeated batch, or one from a previous
-//! owner, matches no row or conflicts, and is rolled back. A lake updates the row only
-//! periodically; see `ducklake/watermark.rs`.
+//! owner, matches no row or conflicts, and is rolled back.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use maniac_base::Version;
@@ -21,6 +19,9 @@ use maniac_model::schema::{
     Tables,
 };
 use maniac_model::sql::{Joined, Sql, literal, sql};
+
+/// Ends the type of a column in `_maniac_columns`, if it has read numbers as times.
+const FROM_NUMBERS: &str = " FROM NUMBERS";
 
 /// The state row.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,10 +39,8 @@ pub struct State {
     /// The commit time of `version` in Unix milliseconds. It distinguishes versions that have the
     /// same number in diverged histories.
     pub committed_ms: Option<i64>,
-    /// In a lake, the snapshot after which snapshots may record newer versions.
+    /// The lake snapshot after which labels may have newer versions; see [`crate::upgrade`].
     pub open_since: Option<i64>,
-    /// The seconds since the owner began to compact, or `None` if it is not compacting.
-    pub compacting: Option<i64>,
     /// The maintenance settings.
     pub maintenance: MaintenanceSettings,
     /// The owner's token. Empty after a clean detach.
@@ -71,12 +70,6 @@ pub struct VersionChange {
     pub to: Version,
     /// The commit time of `to`, in Unix milliseconds.
     pub time_ms: i64,
-}
-
-impl VersionChange {
-    fn assignments(self) -> Sql {
-        sql!("version = {}, committed = make_timestamp({})", self.to, self.time_ms.saturating_mul(1000))
-    }
 }
 
 /// Returns whether the target's schema exists, and the mirror's state if it has one. This accesses
@@ -226,10 +219,10 @@ pub fn rebase(connection: &Connection, version: Version, selection: &Selection) 
         [&identity.location, &identity.store, &identity.branch, &selection.to_text()].map(|text| literal(text));
     let set = sql!(
         "source = {location}, store = {store}, branch = {branch}, branch_id = {}, selection = {selection}, \
-         version = {version}, committed = {committed}, compacting = NULL",
+         version = {version}, committed = {committed}",
         identity.branch_id
     );
-    close_row(connection, &set, Version(u64::MAX))
+    update_row(connection, &set, &Sql::new("true"))
 }
 
 /// Reads the state row of an existing mirror.
@@ -238,11 +231,11 @@ pub fn rebase(connection: &Connection, version: Version, selection: &Selection) 
 /// Returns [`Error::Gone`] if the table is missing, and an input error if it is otherwise
 /// unreadable or invalid.
 pub fn read(session: &Session, target: &Target) -> Result<State> {
+    // The table of an earlier release lacks `thin_after_s`.
     let rows = session.query(&sql!(
         "SELECT store, branch_id::VARCHAR, branch, source, version::VARCHAR, epoch_ms(committed)::VARCHAR, \
-         open_since::VARCHAR, \
-         (epoch(now())::BIGINT - compacting)::VARCHAR, maintain_every_s::VARCHAR, keep_snapshots_s::VARCHAR, \
-         owner, selection, on_mismatch FROM {}",
+         open_since::VARCHAR, thin_after_s::VARCHAR, maintain_every_s::VARCHAR, keep_snapshots_s::VARCHAR, \
+         owner, selection, on_mismatch FROM (FROM {} UNION ALL BY NAME SELECT 0 AS thin_after_s WHERE false)",
         target.table(STATE_TABLE)
     ));
     let rows = rows.map_err(|error| unreadable(session, target, &error))?;
@@ -262,7 +255,7 @@ pub fn read(session: &Session, target: &Target) -> Result<State> {
         Some(version),
         committed,
         open_since,
-        compacting,
+        thin_after,
         every,
         keep,
         owner,
@@ -281,10 +274,10 @@ pub fn read(session: &Session, target: &Target) -> Result<State> {
         version: Version(version.parse().map_err(|_| invalid())?),
         committed_ms: committed.as_ref().and_then(|time| time.parse().ok()),
         open_since: open_since.as_ref().map(|since| since.parse()).transpose().map_err(|_| invalid())?,
-        compacting: compacting.as_ref().and_then(|seconds| seconds.parse().ok()),
         maintenance: MaintenanceSettings {
             every: seconds(every).ok_or_else(invalid)?,
             keep: seconds(keep).ok_or_else(invalid)?,
+            thin_after: seconds(thin_after).unwrap_or(MaintenanceSettings::default().thin_after),
         },
         owner: owner.clone().unwrap_or_default(),
         selection: Selection::from_text(selection).ok_or_else(invalid)?,
@@ -301,19 +294,12 @@ pub fn unreadable(session: &Session, target: &Target, error: &Error) -> Error {
             "the state of the mirror cannot be read: {error}. {} is detached: attach it again, and the mirror resumes",
             target.catalog
         )),
-        Ok(_)
-            if matches!(
-                error.database_cause(),
-                Some(DatabaseCause::MissingObject | DatabaseCause::MissingInlinedTable)
-            ) =>
-        {
-            Error::Gone(format!(
-                "the state of the mirror is gone: {error}. CALL maniac_detach('{}') if the mirror is attached, drop what is \
+        Ok(_) if error.database_cause() == Some(&DatabaseCause::MissingObject) => Error::Gone(format!(
+            "the state of the mirror is gone: {error}. CALL maniac_detach('{}') if the mirror is attached, drop what is \
              left of the schema {}, and attach again, which reloads the tables",
-                target.schema,
-                target.display_name()
-            ))
-        }
+            target.schema,
+            target.display_name()
+        )),
         _ => Error::input(format!("the state of the mirror cannot be read: {error}")),
     }
 }
@@ -326,7 +312,7 @@ pub fn create(connection: &Connection, version: Version, options: &StoredOptions
     let Connection { session, target, owner, branch: identity, .. } = connection;
     session.run(&sql!(
         "CREATE TABLE {} (source VARCHAR, store VARCHAR, branch VARCHAR, branch_id BIGINT, version BIGINT, \
-         open_since BIGINT, compacting BIGINT, maintain_every_s BIGINT, keep_snapshots_s BIGINT, \
+         open_since BIGINT, thin_after_s BIGINT, maintain_every_s BIGINT, keep_snapshots_s BIGINT, \
          committed TIMESTAMP, owner VARCHAR, selection VARCHAR, on_mismatch VARCHAR)",
         target.table(STATE_TABLE)
     ))?;
@@ -336,12 +322,13 @@ pub fn create(connection: &Connection, version: Version, options: &StoredOptions
         target.table(COLUMNS_TABLE)
     ))?;
     session.run(&sql!(
-        "INSERT INTO {} VALUES ({}, {}, {}, {}, {version}, NULL, NULL, {}, {}, {}, {}, {}, {})",
+        "INSERT INTO {} VALUES ({}, {}, {}, {}, {version}, NULL, {}, {}, {}, {}, {}, {}, {})",
         target.table(STATE_TABLE),
         literal(&identity.location),
         literal(&identity.store),
         literal(&identity.branch),
         identity.branch_id,
+        options.maintenance.thin_after.as_secs(),
         options.maintenance.every.as_secs(),
         options.maintenance.keep.as_secs(),
         committed(connection, version),
@@ -357,6 +344,11 @@ fn committed(connection: &Connection, version: Version) -> Sql {
     connection.source.time_of(version).map_or("NULL".into(), |time| sql!("epoch_ms({time})"))
 }
 
+/// Like `committed`, but keeps the time of the stored version, which may be from another history.
+fn kept_or_committed(connection: &Connection, version: Version) -> Sql {
+    sql!("CASE WHEN version = {version} THEN committed ELSE {} END", committed(connection, version))
+}
+
 /// Advances a native mirror's version. Fails with `Fenced` if the version or the owner differs.
 pub(crate) fn advance(Connection { session, target, owner, .. }: &Connection, change: VersionChange) -> Result<()> {
     let from = change.from.0 as i64;
@@ -365,58 +357,42 @@ pub(crate) fn advance(Connection { session, target, owner, .. }: &Connection, ch
     // Each expression is NULL unless the row's version is `from`.
     let [to, time, token] = handles.each_ref().map(|value| value.of("version"));
     let updated = session.run_recurring(&sql!(
-        "UPDATE {} SET version = {to}::BIGINT, committed = make_timestamp({time}::BIGINT), open_since = NULL \
-         WHERE owner = {token}",
+        "UPDATE {} SET version = {to}::BIGINT, committed = make_timestamp({time}::BIGINT) WHERE owner = {token}",
         target.table(STATE_TABLE)
     ))?;
     if updated == 1 { Ok(()) } else { Err(fenced(target)) }
 }
 
-/// Advances a lake's state row, and marks it as open since snapshot `since`.
-pub(crate) fn advance_open(connection: &Connection, change: VersionChange, since: i64) -> Result<()> {
-    let set = sql!("{}, open_since = {since}", change.assignments());
-    update_row(connection, &set, change.from)
+/// Works like [`advance`] in a lake, where a plan cannot be cached.
+pub(crate) fn advance_in_lake(connection: &Connection, change: VersionChange) -> Result<()> {
+    let set = sql!("version = {}, committed = make_timestamp({})", change.to, change.time_ms.saturating_mul(1000));
+    update_row(connection, &set, &sql!("version = {}", change.from))
 }
 
-/// Advances a lake's state row, and marks it as closed.
-pub(crate) fn advance_closed(connection: &Connection, change: VersionChange) -> Result<()> {
-    close_row(connection, &change.assignments(), change.from)
-}
-
-/// Writes the applied version to the state row, so that no snapshot is needed to determine it.
+/// Writes the applied version to the state row. That also makes the transaction conflict with a
+/// takeover.
 ///
 /// # Errors
 /// Returns [`Error::Fenced`] if another applier has taken over. Also fails if DuckDB rejects the
 /// statement.
-pub fn persist_watermark(connection: &Connection, version: Version, compacting: bool) -> Result<()> {
-    let committed = committed(connection, version);
-    let compacting = if compacting { "epoch(now())::BIGINT" } else { "NULL" };
-    let set = sql!("version = {version}, committed = {committed}, compacting = {compacting}");
-    close_row(connection, &set, version)
+pub fn write_version(connection: &Connection, version: Version) -> Result<()> {
+    let set = sql!("version = {version}, committed = {}", kept_or_committed(connection, version));
+    update_row(connection, &set, &sql!("version <= {version}"))
 }
 
-/// Works like [`update_row`], and marks the row as closed, so that the next batch opens it again.
-fn close_row(connection: &Connection, set: &Sql, version: Version) -> Result<()> {
-    connection.may_have_closed_row.store(true, Ordering::Relaxed);
-    update_row(connection, &sql!("{set}, open_since = NULL"), version)
+/// Updates the state row, provided that this applier owns it and it meets `condition`.
+fn update_row(Connection { session, target, owner, .. }: &Connection, set: &Sql, condition: &Sql) -> Result<()> {
+    let (table, owner) = (target.table(STATE_TABLE), literal(&owner.token()));
+    let update = sql!("UPDATE {table} SET {set}, open_since = NULL WHERE {condition} AND owner = {owner}");
+    if target.change(session, &update)? == 1 { Ok(()) } else { Err(fenced(target)) }
 }
 
-/// Updates the state row, provided that this applier owns it and it is not newer than `version`.
-fn update_row(Connection { session, target, owner, .. }: &Connection, set: &Sql, version: Version) -> Result<()> {
-    let updated = session.run(&sql!(
-        "UPDATE {} SET {set} WHERE version <= {version} AND owner = {}",
-        target.table(STATE_TABLE),
-        literal(&owner.token()),
-    ))?;
-    if updated == 1 { Ok(()) } else { Err(fenced(target)) }
-}
-
-/// Verifies that `owner` owns the mirror.
+/// Verifies that this applier owns the mirror.
 ///
 /// # Errors
 /// Returns [`Error::Fenced`] if another applier has taken over. Also fails if DuckDB rejects the
 /// statement.
-pub fn check_owner(session: &Session, target: &Target, owner: &Owner) -> Result<()> {
+pub fn check_owner(Connection { session, target, owner, .. }: &Connection) -> Result<()> {
     let now = session.value(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)))?;
     if now == Some(owner.token()) { Ok(()) } else { Err(fenced(target)) }
 }
@@ -433,24 +409,27 @@ pub fn fenced(target: &Target) -> Error {
 /// Makes `owner` the mirror's owner, and stores the maintenance settings and mismatch policy.
 ///
 /// # Errors
-/// Returns an input error if the owner or the compaction flag has changed since `read`. Also fails
-/// if DuckDB rejects the statement.
+/// Returns an input error if the owner has changed since `read`. Also fails if DuckDB rejects a
+/// statement.
 pub fn claim(session: &Session, target: &Target, owner: &Owner, read: &State, options: &StoredOptions) -> Result<()> {
+    let (table, mut thinning) = (target.table(STATE_TABLE), Sql::default());
+    if options.maintenance.thin_after != read.maintenance.thin_after {
+        session.run(&sql!("ALTER TABLE {table} ADD COLUMN IF NOT EXISTS thin_after_s BIGINT"))?;
+        thinning = sql!(", thin_after_s = {}", options.maintenance.thin_after.as_secs());
+    }
     let updated = session.run(&sql!(
-        "UPDATE {} SET owner = {}, compacting = NULL, maintain_every_s = {}, keep_snapshots_s = {}, \
-         on_mismatch = {} WHERE owner = {} AND (compacting IS NULL) = {}",
-        target.table(STATE_TABLE),
+        "UPDATE {table} SET owner = {}, maintain_every_s = {}, keep_snapshots_s = {}, on_mismatch = {}{thinning} \
+         WHERE owner = {}",
         literal(&owner.token()),
         options.maintenance.every.as_secs(),
         options.maintenance.keep.as_secs(),
         literal(&options.on_mismatch.to_string()),
         literal(&read.owner),
-        read.compacting.is_none()
     ))?;
     match updated {
         1 => Ok(()),
         _ => Err(Error::input(format!(
-            "{} was just attached, detached or compacted by another process: try again",
+            "{} was just attached or detached by another process: try again",
             target.display_name()
         ))),
     }
@@ -462,9 +441,9 @@ pub fn claim(session: &Session, target: &Target, owner: &Owner, read: &State, op
 /// # Errors
 /// Fails if DuckDB rejects a statement.
 pub fn release(connection @ Connection { session, target, owner, .. }: &Connection, version: Version) -> Result<()> {
-    let committed = committed(connection, version);
+    let committed = kept_or_committed(connection, version);
     session.run(&sql!(
-        "UPDATE {} SET owner = '', version = {version}, committed = {committed}, open_since = NULL WHERE owner = {}",
+        "UPDATE {} SET owner = '', version = {version}, committed = {committed} WHERE owner = {}",
         target.table(STATE_TABLE),
         literal(&owner.token())
     ))?;
@@ -489,7 +468,7 @@ pub fn write_tables(session: &Session, target: &Target, before: &Tables, tables:
     for table in new {
         for (index, column) in table.columns.iter().enumerate() {
             let key = table.key.iter().position(|key| *key == index).map_or(0, |at| at + 1);
-            let types = column.steps();
+            let types = column.steps() + if column.has_numeric_times { FROM_NUMBERS } else { "" };
             writer.push([
                 Cell::Bytes(table.source.as_bytes()),
                 Cell::Bytes(table.name.as_bytes()),
@@ -522,14 +501,15 @@ pub fn read_tables(session: &Session, target: &Target) -> Result<Tables> {
     for row in rows {
         let row: Vec<String> = row.into_iter().map(Option::unwrap_or_default).collect();
         let [source, name, column, mirror_column, declared, mirror_type, key, rowid] = row.as_slice() else { continue };
-        let (narrower, column_type) = MirrorColumn::parse_steps(mirror_type).ok_or_else(|| {
-            Error::input(format!(
-                "{} names the unknown type {mirror_type}: it was written by another version of the extension. \
+        let (narrower, column_type) = MirrorColumn::parse_steps(mirror_type.trim_end_matches(FROM_NUMBERS))
+            .ok_or_else(|| {
+                Error::input(format!(
+                    "{} names the unknown type {mirror_type}: it was written by another version of the extension. \
                  Drop the schema {} to start over",
-                target.table(COLUMNS_TABLE),
-                target.display_name()
-            ))
-        })?;
+                    target.table(COLUMNS_TABLE),
+                    target.display_name()
+                ))
+            })?;
         if tables.last().is_none_or(|table| table.source != *source) {
             let (source, name) = (source.clone(), name.clone());
             let key_is_rowid = rowid == "true";
@@ -547,6 +527,7 @@ pub fn read_tables(session: &Session, target: &Target) -> Result<Tables> {
             declared: declared.clone(),
             column_type,
             narrower,
+            has_numeric_times: mirror_type.ends_with(FROM_NUMBERS),
         });
     }
     for (table, mut keys) in tables.iter_mut().zip(keys) {

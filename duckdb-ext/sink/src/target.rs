@@ -92,15 +92,19 @@ impl Target {
         Ok(Target { catalog, schema, lake, has_lake: lake, location })
     }
 
-    /// Returns true if a lake may keep rows in its catalog. With PostgreSQL, DuckLake 1.5.5 can then
-    /// invalidate the host's database (design note 099).
-    pub fn inlines_rows(&self) -> bool {
-        self.location.as_ref().is_some_and(|location| !location.is_postgres)
+    /// Returns true for a lake whose catalog is in PostgreSQL.
+    pub fn is_in_postgres(&self) -> bool {
+        self.location.as_ref().is_some_and(|location| location.is_postgres)
     }
 
-    /// Returns the default batch interval of a lake, where every batch leaves a snapshot or files.
+    pub(crate) fn is_in_sqlite(&self) -> bool {
+        self.location.as_ref().is_some_and(|location| location.is_sqlite)
+    }
+
+    /// Returns the default batch interval of a lake. Every batch leaves a snapshot and files, and
+    /// object storage bills each of them.
     pub fn batch_interval(&self) -> Option<Duration> {
-        self.lake.then(|| Duration::from_millis(if self.inlines_rows() { 100 } else { 2000 }))
+        self.location.as_ref().map(|location| Duration::from_secs(if location.has_remote_files { 60 } else { 2 }))
     }
 
     /// Returns true if a mapping may partition its table.
@@ -174,6 +178,15 @@ impl Target {
     /// If the target is not a lake.
     pub fn metadata(&self) -> Sql {
         self.location.as_ref().expect("a lake has a catalog").prefix()
+    }
+
+    /// Returns a subquery for the id of the schema in the lake's catalog.
+    pub(crate) fn schema_id(&self) -> Sql {
+        let (catalog, schema) = (self.metadata(), literal(&self.schema));
+        // DuckDB ignores the case of ASCII letters only.
+        let lower = |name| sql!("translate({name}, 'ABCDEFGHIJKLMNOPQRSTUVWXYZ', 'abcdefghijklmnopqrstuvwxyz')");
+        let is_named = sql!("{} = {}", lower(Sql::new("schema_name")), lower(schema));
+        sql!("(SELECT schema_id FROM {catalog}.ducklake_schema WHERE end_snapshot IS NULL AND {is_named})")
     }
 
     /// Returns the path of the database or of the lake's catalog, or `None` if it is in memory.

@@ -5,20 +5,18 @@
 //! takes a `RowWriter`. [`Maintain`], [`Forking`] and [`Tier`] are optional.
 //!
 //! ```text
-//!   prepare ── begin ── alter, create_table, fill, write ── advance ── end ── committed
-//!      └── may write the batch itself, in which case the other steps are skipped
+//!   prepare ── begin ── alter, create_table, fill, write ── advance ── end
 //! ```
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use maniac_base::Version;
 
 use super::netting::NetTable;
 use super::state::VersionChange;
 use super::upsert::Outcome;
-use super::{Capabilities, Connection, Fork, MaintenanceRequest, StepReport, Target};
+use super::{Capabilities, Connection, Fork, MaintenanceRequest, MaintenanceSettings, StepReport, Target};
 use maniac_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Step, Tables};
@@ -33,9 +31,6 @@ pub struct Batch<'b> {
     pub rows: &'b [(String, NetTable)],
     /// The mirror's tables before the batch.
     pub tables: &'b Tables,
-    /// Returns true if writing the named mirror table may also change its rejects or a
-    /// materialized view.
-    pub has_side_effects: &'b dyn Fn(&str) -> bool,
     /// Estimates how many rows of a table materialized views will look up by key.
     pub view_lookups: &'b dyn Fn(&MirrorTable) -> usize,
 }
@@ -51,48 +46,8 @@ pub fn versions(commits: &[Commit]) -> String {
     }
 }
 
-/// The result of [`Sink::prepare`].
-pub enum Prepared {
-    /// The caller must write the batch in a transaction.
-    Ready,
-    /// The sink has already committed the batch, which had this many rows.
-    Written(u64),
-    /// The sink tried to commit the batch, and the outcome is unknown. The caller must read the
-    /// applied version before it continues.
-    InDoubt,
-}
-
-/// The effects of a committed batch.
-pub struct Committed<'b> {
-    /// True if rows were written.
-    pub rows: bool,
-    /// True if tables were created, altered or dropped.
-    pub altered: bool,
-    /// The last version of the batch.
-    pub version: Version,
-    /// The mirror's tables before the batch.
-    pub before: &'b Tables,
-    /// The mirror's tables after the batch.
-    pub tables: &'b Tables,
-}
-
-/// The parts of a mirror that another client has invalidated, and that must be rebuilt.
-#[derive(Debug, Default)]
-pub struct Drift {
-    /// The source names of the affected tables.
-    pub tables: HashSet<String>,
-    /// True if `_maniac_state` or `_maniac_columns` is affected.
-    pub metadata: bool,
-    /// True if the rejects table is affected.
-    pub rejects: bool,
-}
-
-impl Drift {
-    /// Returns true if nothing needs to be rebuilt.
-    pub fn is_empty(&self) -> bool {
-        self.tables.is_empty() && !self.metadata && !self.rejects
-    }
-}
+/// The source names of the tables that another client has invalidated, and that must be reloaded.
+pub type Drift = HashSet<String>;
 
 /// Creates, alters and drops tables inside the caller's transaction. Table names are those in the
 /// mirror.
@@ -103,12 +58,8 @@ pub trait SchemaWriter: Send {
     /// Returns the connection on which the sink writes.
     fn connection(&self) -> &Connection;
 
-    /// Returns the session for replacing it between transactions. Call
-    /// [`SchemaWriter::configure_session`] before a new one is used.
+    /// Returns the session for replacing it between transactions.
     fn session_mut(&mut self) -> &mut Lease;
-
-    /// Applies the settings that the sink expects to a session that others may have used.
-    fn configure_session(&mut self) {}
 
     /// Returns the connection's DuckDB session.
     fn session(&self) -> &Lease {
@@ -147,9 +98,8 @@ pub trait SchemaWriter: Send {
 /// Methods fail if DuckDB rejects a statement or the source cannot be read. The caller must then
 /// roll back.
 pub trait RowWriter: SchemaWriter {
-    /// Runs `statement`, which inserts the source's rows at version `at` into a new table. Returns
-    /// the number of inserted rows.
-    fn fill(&mut self, table: &MirrorTable, source: &dyn Source, at: Version, statement: &Sql) -> Result<u64>;
+    /// Runs `statement`, which inserts the source's rows into a new table. Returns their number.
+    fn fill(&mut self, table: &MirrorTable, statement: &Sql) -> Result<u64>;
 
     /// Finishes the load of a table that now has `rows` rows, for example by indexing it.
     fn filled(&mut self, _table: &MirrorTable, _rows: u64) -> Result<()> {
@@ -164,17 +114,6 @@ pub trait RowWriter: SchemaWriter {
     /// Returns true if the caller should reload the table instead of applying `changes`, for
     /// example because they would leave too many dead rows. The sink may count those rows.
     fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool>;
-
-    /// Chooses how the next changes of a table and its rejects are stored: inlined or in files.
-    fn choose_storage(&mut self, _table: &MirrorTable, _changes: &NetTable) -> Result<()> {
-        Ok(())
-    }
-
-    /// Chooses how the rows of the caller's next statements are stored. `has_floats` is true if
-    /// they may contain floating-point numbers.
-    fn choose_view_storage(&mut self, _has_fractions: bool) -> Result<()> {
-        Ok(())
-    }
 
     /// Writes a table's net changes. Every value must fit the type of its column.
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome>;
@@ -192,39 +131,27 @@ pub trait Transactional: RowWriter {
     /// Commits or rolls back. If a commit fails, its outcome is unknown.
     fn end(&mut self, commit: bool) -> Result<()>;
 
-    /// Verifies that this applier still owns the mirror. Call it first in a transaction. A sink
-    /// may leave the check to `advance`.
+    /// Verifies that this applier still owns the mirror. Call it first in a transaction that does
+    /// not call `advance`.
     fn check_owner(&mut self) -> Result<()> {
         Ok(())
     }
 
-    /// Makes any open transaction of a previous applier fail at its commit.
-    fn fence(&mut self, _tables: &Tables) -> Result<()> {
-        Ok(())
-    }
+    /// Declares that the caller cannot repeat the transaction after a conflict with another client,
+    /// or that this would cost too much.
+    fn mark_unrepeatable(&mut self) {}
 
     /// Records the version that the batch reaches. `altered` is true if it changed the schema.
     fn advance(&mut self, change: VersionChange, altered: bool) -> Result<()>;
 
     /// Labels the transaction in the target's history, if it keeps one. `version` is the mirror's
-    /// version after the transaction. A batch must pass it, because a lake recovers from it.
+    /// version after the transaction.
     fn set_commit_message(&self, _message: &str, _version: Option<Version>) -> Result<()> {
         Ok(())
     }
 
-    /// Notifies the sink that a batch was committed.
-    fn committed(&mut self, _batch: &Committed<'_>) {}
-
-    /// Notifies the sink that views were changed outside a batch.
-    fn committed_views(&mut self) {}
-
-    /// Notifies the sink that tables were created or dropped outside a batch.
-    fn committed_schema_change(&mut self, _version: Version) {}
-
-    /// Tries to remove the cause of a failed transaction. Returns true if the caller should retry.
-    fn recover(&mut self, _error: &Error, _version: Version) -> Result<bool> {
-        Ok(false)
-    }
+    /// Notifies the sink that tables were created or dropped.
+    fn committed_schema_change(&mut self) {}
 }
 
 /// The storage of one mirror, used by one thread at a time.
@@ -241,18 +168,9 @@ pub trait Sink: Transactional {
     /// were written outside a batch.
     fn reload(&mut self, tables: &Tables) -> Result<()>;
 
-    /// Discards what the sink has cached about its last commit, for example because the outcome
-    /// of a transaction is unknown.
-    fn invalidate(&mut self) {}
-
     /// Discards everything that the sink knows about its target, which may have gone back.
     fn reset(&mut self) -> Result<()> {
         Ok(())
-    }
-
-    /// Returns a lake snapshot that is not newer than the start of the last transaction, if known.
-    fn base_snapshot(&self) -> Option<i64> {
-        None
     }
 
     /// Creates the mirror's schema and returns true if that needs a separate transaction.
@@ -261,8 +179,8 @@ pub trait Sink: Transactional {
         Ok(false)
     }
 
-    /// Does the work that must precede a batch's transaction, or writes the batch by a fast path.
-    fn prepare(&mut self, batch: &Batch<'_>) -> Result<Prepared>;
+    /// Does the work that must precede a batch's transaction.
+    fn prepare(&mut self, batch: &Batch<'_>) -> Result<()>;
 
     /// Builds the indexes that have become worthwhile. Call it while the mirror is idle. A build
     /// that fails, or that `is_cancelled` interrupts, is retried by a later call.
@@ -306,27 +224,17 @@ pub trait Maintain {
     /// Returns the steps that scheduled maintenance should run now.
     fn due(&self) -> MaintenanceRequest;
 
-    /// Runs the requested steps on the mirrored tables and the named auxiliary tables. `keep` is
-    /// the retention period of the mirror's snapshots.
+    /// Runs the requested steps on the mirrored tables and the named auxiliary tables.
     ///
     /// # Errors
-    /// The error names the step that failed. Completed steps are not undone.
+    /// The error names the first step that failed. The other steps still run.
     fn maintain(
         &mut self,
         request: &MaintenanceRequest,
-        keep: Duration,
+        settings: MaintenanceSettings,
         tables: (&Tables, &[String]),
         version: Version,
     ) -> Result<Vec<StepReport>>;
-
-    /// Returns true if the state row may be older than the applied version.
-    fn has_pending_watermark(&self) -> bool;
-
-    /// Writes the applied version to the state row.
-    ///
-    /// # Errors
-    /// Fails if the transaction fails, or if another applier has taken over the mirror.
-    fn persist_watermark(&mut self, version: Version) -> Result<()>;
 }
 
 /// Shares tables between the mirrors of two branches, inside the caller's transaction.

@@ -114,15 +114,11 @@ impl Search {
 }
 
 /// Applies a table's changes in the caller's transaction. Every value must fit its column.
-///
-/// `insert` is called for mapped or patched rows. It receives their relation, with the columns
-/// `c0`, `c1`, ..., and the INSERT statement that it must run.
 pub(crate) fn apply(
     connection: &Connection,
     table: &MirrorTable,
     search: Search,
     changes: &NetTable,
-    insert: &mut dyn FnMut(&Sql, &Sql) -> Result<()>,
 ) -> Result<Outcome> {
     let gone = changes.keys(Net::was_there);
     let patches: Vec<&[Option<Value>]> = changes
@@ -147,13 +143,13 @@ pub(crate) fn apply(
         return Ok(Outcome::of_count(table, found, gone.len()));
     }
     if let Some(rows) = &changes.mapped {
-        insert(rows, &sql!("INSERT INTO {} FROM {rows}", connection.target.table(&table.name)))?;
+        connection.session.run(&sql!("INSERT INTO {} FROM {rows}", connection.target.table(&table.name)))?;
         return Ok(Outcome::Applied);
     }
     append(connection, table, changes.rows())?;
     if !patches.is_empty() {
         let completed = temporary(PATCHED);
-        insert(&completed, &sql!("INSERT INTO {} FROM {completed}", connection.target.table(&table.name)))?;
+        connection.session.run(&sql!("INSERT INTO {} FROM {completed}", connection.target.table(&table.name)))?;
     }
     Ok(Outcome::Applied)
 }

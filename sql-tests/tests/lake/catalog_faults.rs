@@ -31,11 +31,6 @@ fn a_successor_repairs_after_a_lost_answer() {
 }
 
 #[test]
-fn a_batch_reopens_the_state_row() {
-    run_cases(PROGRAM, &["row_closed_by_a_lost_answer", "row_closed_by_a_reload"]);
-}
-
-#[test]
 fn lost_commits_are_applied_again() {
     run_cases(PROGRAM, &["set_backs", "set_back_before_the_mirror", "unfinished_restore"]);
 }

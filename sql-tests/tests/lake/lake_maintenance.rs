@@ -46,7 +46,7 @@ fn marked(duckdb: &mut Session) -> Vec<Vec<Value>> {
 }
 
 fn rewrites(duckdb: &mut Session) -> i64 {
-    let count = "SELECT count(*) FROM lake.snapshots() WHERE commit_message LIKE '%: rewrite, at%'";
+    let count = "SELECT count(*) FROM lake.snapshots() WHERE changes::VARCHAR LIKE '%rewrite%'";
     integer(&duckdb.run(count).unwrap()[0][0])
 }
 

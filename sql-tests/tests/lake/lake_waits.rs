@@ -3,18 +3,18 @@
 use maniac_sql_tests::python::run_cases;
 
 #[test]
-fn a_silent_catalog_is_reported_and_overcome() {
-    run_cases("lake_waits.py", &["outage", "one_connection", "tiers"]);
+fn a_silent_catalog_is_reported() {
+    run_cases("lake_waits.py", &["silent_proxy"]);
 }
 
 #[test]
-fn calls_return_while_the_catalog_is_silent_or_locked() {
-    run_cases("lake_waits.py", &["detach_attach_and_exit", "lock"]);
+fn a_locked_catalog_times_out() {
+    run_cases("lake_waits.py", &["lock"]);
 }
 
 #[test]
-fn long_statements_finish() {
-    run_cases("lake_waits.py", &["long_statement", "other_server"]);
+fn a_busy_mirror_is_taken_over_in_a_namespace() {
+    run_cases("lake_waits.py", &["takeovers_under_load"]);
 }
 
 #[test]

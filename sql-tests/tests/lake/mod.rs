@@ -3,10 +3,8 @@
 mod catalog_faults;
 mod iceberg;
 mod lake_ageing;
-mod lake_direct;
-mod lake_fencing;
-mod lake_flushes;
 mod lake_maintenance;
 mod lake_options;
 mod lake_others;
+mod lake_snapshots;
 mod lake_waits;

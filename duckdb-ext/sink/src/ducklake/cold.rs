@@ -3,20 +3,19 @@
 //! The file keeps its id, so row ids, deletions and snapshots remain valid. An interrupted move
 //! leaves an unreferenced copy. The `clean` step later deletes the original.
 
-use super::connection::LakeConnection;
+use super::metadata::MetadataWriter;
 use crate::Connection;
 use crate::tiered::DataFile;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
 use maniac_model::sql::{literal, sql};
 
-/// Added to the id under which the original is scheduled for deletion. After deleting a file,
-/// DuckLake removes all scheduled deletions with that id, which could include that of the copy.
-const DELETION_ID_OFFSET: i64 = 1 << 62;
-
-pub fn move_file(lake: &mut LakeConnection, table: &str, file: &DataFile, directory: &str) -> Result<()> {
-    let Connection { session, target, .. } = &lake.connection;
-    let (catalog, id) = (target.metadata(), file.id);
+pub fn move_file(
+    Connection { session, target, .. }: &Connection,
+    table: &str,
+    file: &DataFile,
+    directory: &str,
+) -> Result<()> {
     let name = file.path.rsplit('/').next().unwrap_or_default();
     let old = session.value(&sql!(
         "SELECT data_file FROM ducklake_list_files({}, {}, schema => {}) WHERE ends_with(data_file, {})",
@@ -50,17 +49,6 @@ pub fn move_file(lake: &mut LakeConnection, table: &str, file: &DataFile, direct
             file.bytes
         )));
     }
-    lake.transaction(|lake| {
-        let session = &lake.connection.session;
-        let updated = session.run(&sql!(
-            "UPDATE {catalog}.ducklake_data_file SET path = {copy}, path_is_relative = false \
-             WHERE data_file_id = {id} AND path = {}",
-            literal(&file.path)
-        ))?;
-        if updated > 0 {
-            let list = sql!("{catalog}.ducklake_files_scheduled_for_deletion");
-            session.run(&sql!("INSERT INTO {list} VALUES ({}, {old}, false, now())", id + DELETION_ID_OFFSET))?;
-        }
-        Ok(())
-    })
+    let writer = MetadataWriter::open(session, &target.metadata())?;
+    session.in_transaction(|| writer.move_file(file.id, &file.path, &old, &copy))
 }

@@ -18,17 +18,19 @@ use std::cmp::Reverse;
 
 use maniac_base::Version;
 
-use super::connection::LakeConnection;
+use super::connection::{LakeConnection, Retries};
+use super::settings::FILE_BYTES;
+use crate::Connection;
 use crate::tiered::{DataFile, TierRules, TieringKey};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{Joined, Sql, ident, literals, sql};
 
-/// The target size of a base file.
-pub const FILE_BYTES: u64 = 256_000_000;
 /// The minimum number of small files for a merge.
 pub const MANY_FILES: usize = 8;
-const STAGING_TABLE: &str = "temp.main._maniac_folded";
+/// The commit message of every compaction has this text between its table and its version.
+pub const COMPACTED: &str = " compacted at version ";
+const STAGING_TABLE: &str = "temp.main._maniac_compacted";
 
 /// A set of rows to be rewritten into one or a few files.
 #[derive(Debug, PartialEq)]
@@ -50,11 +52,6 @@ pub fn has_layout(table: &MirrorTable) -> bool {
 /// Returns true if the table is compacted by rowid ranges.
 pub fn is_by_rowids(table: &MirrorTable) -> bool {
     table.key_is_rowid && !has_layout(table)
-}
-
-/// Returns true if no column of the table shadows DuckLake's virtual column `filename`.
-pub fn has_filename_column(table: &MirrorTable) -> bool {
-    !table.output_columns().iter().any(|(name, _)| name.eq_ignore_ascii_case("filename"))
 }
 
 /// Returns the indexes of the visible columns by which files are sorted: the tiering time column,
@@ -179,10 +176,6 @@ impl Compaction {
         Compaction::Files(files.iter().map(|file| file.path.clone()).collect(), keys_of(files))
     }
 
-    pub fn is_possible(&self, table: &MirrorTable) -> bool {
-        matches!(self, Compaction::Keys(..)) || has_filename_column(table)
-    }
-
     pub fn files(&self) -> u64 {
         match self {
             Compaction::Keys(_, files) => *files as u64,
@@ -191,8 +184,10 @@ impl Compaction {
         }
     }
 
-    /// Returns the predicate that selects the rows. `name` is the qualified table name.
-    fn condition(&self, rules: &TierRules, table: &MirrorTable, name: &Sql) -> Sql {
+    /// Returns the predicate that selects the rows.
+    fn condition(&self, connection: &Connection, rules: &TierRules, table: &MirrorTable) -> Sql {
+        let name = connection.target.table(&table.name);
+        let is_in = |paths: &[String]| is_in(connection, &table.name, paths);
         let between = |(first, last): (i64, i64)| sql!("{} BETWEEN {first} AND {last}", table.key_list());
         match self {
             Compaction::Keys(keys, _) => between(*keys),
@@ -218,27 +213,47 @@ impl Compaction {
         table: &MirrorTable,
         version: Version,
     ) -> Result<()> {
-        let name = lake.connection.target.table(&table.name);
-        let (condition, order) = (self.condition(rules, table, &name), order_by(rules, table));
-        reinsert(lake, &table.name, &condition, &order, version)
+        let (condition, order) = (self.condition(&lake.connection, rules, table), order_by(rules, table));
+        let retries = if matches!(self, Compaction::Files(..)) { Retries::Always } else { Retries::WhenContended };
+        reinsert(lake, &table.name, (&condition, &order), retries, version)
     }
 }
 
-/// Returns the predicate that selects the rows of these files.
-pub fn is_in(paths: &[String]) -> Sql {
+/// Rewrites whole files by deleting and inserting their rows. That writes no list of deleted rows,
+/// so DuckLake can safely retry the commit.
+pub fn reinsert_files(lake: &mut LakeConnection, table: &str, paths: &[String], version: Version) -> Result<()> {
+    let condition = is_in(&lake.connection, table, paths);
+    reinsert(lake, table, (&condition, &Sql::default()), Retries::Always, version)
+}
+
+/// Returns the predicate that selects a table's rows in these files.
+fn is_in(Connection { session, target, .. }: &Connection, table: &str, paths: &[String]) -> Sql {
     let names = paths.iter().map(|path| path.rsplit('/').next().unwrap_or_default());
-    sql!("parse_filename(filename) IN ({})", literals(names))
+    let is_in = sql!("parse_filename(filename) IN ({})", literals(names));
+    let columns = target.columns(session, table).unwrap_or_default();
+    if !columns.iter().any(|(name, _)| name.eq_ignore_ascii_case("filename")) {
+        return is_in;
+    }
+    // The aliases uncover DuckLake's virtual column of that name.
+    let aliases = (0..columns.len()).map(|index| sql!("c{index}")).joined(", ");
+    sql!("rowid IN (SELECT rowid FROM {} AS renamed({aliases}) WHERE {is_in})", target.table(table))
 }
 
 /// Deletes the rows that match `condition` and inserts them again, in a new transaction. `order` is
-/// an ORDER BY clause with a leading space, or empty. Inlining must be off.
-pub fn reinsert(lake: &mut LakeConnection, table: &str, condition: &Sql, order: &Sql, version: Version) -> Result<()> {
+/// an ORDER BY clause with a leading space, or empty.
+fn reinsert(
+    lake: &mut LakeConnection,
+    table: &str,
+    (condition, order): (&Sql, &Sql),
+    retries: Retries,
+    version: Version,
+) -> Result<()> {
     let name = lake.connection.target.table(table);
-    lake.applied.invalidate_snapshot();
-    lake.prepare_inserts()?;
-    lake.transaction(|lake| {
-        lake.check_owner()?;
+    lake.transaction(&format!("{table}{COMPACTED}{version}"), Some(version), |lake| {
+        lake.retries = retries;
+        lake.connection.with_continuity(|continuity| continuity.files().writes_only(table));
         let session = &lake.connection.session;
+        let _bulk = session.activity().bulk_work();
         session.run(&sql!("CREATE OR REPLACE TEMP TABLE {STAGING_TABLE} AS FROM {name} WHERE {condition}"))?;
         let deleted = session.run(&sql!("DELETE FROM {name} WHERE {condition}"))?;
         let inserted = session.run(&sql!("INSERT INTO {name} FROM {STAGING_TABLE}{order}"))?;
@@ -248,7 +263,7 @@ pub fn reinsert(lake: &mut LakeConnection, table: &str, condition: &Sql, order: 
                 "compaction of {table} was rolled back: it deleted {deleted} rows but inserted {inserted}"
             )));
         }
-        lake.set_commit_message(&format!("{table} folded, at version {version}"), Some(version))
+        Ok(())
     })
 }
 

@@ -1,7 +1,7 @@
 //! Chooses the snapshots of a mirror that expire (design note 100).
 //!
 //! ```text
-//!   age    retention            6 hours              10 minutes     now
+//!   age    retention            6 hours              thin_after     now
 //!   kept   none | the last of each hour | the last of each minute | all |
 //! ```
 //!
@@ -10,21 +10,22 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::compaction::COMPACTED;
 use super::files::number;
-use super::watermark::{current_snapshot, history, own_snapshot_filter};
-use crate::Connection;
+use super::snapshots::{current_snapshot, history, own_snapshot_filter};
+use crate::{Connection, MaintenanceSettings};
 use maniac_host::TextRow;
 use maniac_model::error::Result;
 use maniac_model::sql::sql;
 
-/// Of the snapshots older than `age`, only the last of each period stays.
+/// Of the snapshots older than `age` and than `thin_after`, only the last of each period stays.
 struct Thinning {
     age: Duration,
     period_ms: i64,
 }
 
 const THINNINGS: [Thinning; 2] = [
-    Thinning { age: Duration::from_mins(10), period_ms: 60_000 },
+    Thinning { age: Duration::ZERO, period_ms: 60_000 },
     Thinning { age: Duration::from_hours(6), period_ms: 3_600_000 },
 ];
 
@@ -32,7 +33,7 @@ struct Snapshot {
     id: i64,
     time_ms: i64,
     is_own: bool,
-    /// It may end a maintenance, and then has far fewer files than the batches after it.
+    /// A compaction has made it, so it may have far fewer files than the batches after it.
     is_compacted: bool,
 }
 
@@ -49,18 +50,19 @@ impl Expiry {
     pub fn plan(
         mut self,
         connection: &Connection,
-        retention: Duration,
+        MaintenanceSettings { keep: retention, thin_after, .. }: MaintenanceSettings,
         older_than: Option<Duration>,
         in_use: impl Fn(i64) -> bool,
     ) -> Result<(Vec<i64>, Expiry)> {
         let old = read(connection, 0, older_than.unwrap_or(retention))?;
         let mut expired: BTreeSet<i64> = old.iter().filter(|old| old.is_own).map(|old| old.id).collect();
         for (Thinning { age, period_ms }, cursor) in THINNINGS.iter().zip(&mut self.cursors) {
-            if older_than.is_some() || *age >= retention {
+            let age = thin_after.max(*age);
+            if older_than.is_some() || age >= retention {
                 break;
             }
             let mut postponed = None;
-            let snapshots = read(connection, *cursor, *age)?;
+            let snapshots = read(connection, *cursor, age)?;
             for period in snapshots.chunk_by(|one, other| one.time_ms / period_ms == other.time_ms / period_ms) {
                 let own = period.iter().filter(|old| old.is_own);
                 let kept = own.clone().max_by_key(|old| old.is_compacted).map(|old| old.id);
@@ -86,14 +88,13 @@ fn read(Connection { session, target, branch, .. }: &Connection, first: i64, age
     let Some(last) = last.and_then(|last| last.parse::<i64>().ok()) else { return Ok(Vec::new()) };
     let rows = session.query(&sql!(
         "SELECT snapshot_id::VARCHAR, epoch_ms(snapshot_time)::VARCHAR, ({})::VARCHAR, \
-         contains(commit_message, ': settled at version ')::VARCHAR FROM {} WHERE {is_old} \
+         contains(commit_message, '{COMPACTED}')::VARCHAR FROM {} WHERE {is_old} \
          AND snapshot_id <= {last} ORDER BY snapshot_id",
         own_snapshot_filter(target, branch, "TRY_CAST(commit_extra_info AS JSON)"),
         history(target)
     ))?;
     let snapshot = |row: &TextRow| {
-        let [is_own, is_settled] = [2, 3].map(|column| row[column].as_deref() == Some("true"));
-        let is_compacted = is_settled && !target.inlines_rows();
+        let [is_own, is_compacted] = [2, 3].map(|column| row[column].as_deref() == Some("true"));
         Some(Snapshot { id: number(row, 0)?, time_ms: number(row, 1)?, is_own, is_compacted })
     };
     Ok(rows.iter().filter_map(snapshot).collect())

@@ -34,9 +34,8 @@ impl CatalogFiles {
     ) -> Result<CatalogFiles> {
         let catalog = target.metadata();
         let ours = sql!(
-            "(SELECT table_id, table_name FROM {catalog}.ducklake_table AS t JOIN {catalog}.ducklake_schema AS s USING (schema_id) \
-             WHERE t.end_snapshot IS NULL AND s.end_snapshot IS NULL AND lower(s.schema_name) = lower({}))",
-            literal(&target.schema)
+            "(SELECT table_id, table_name FROM {catalog}.ducklake_table WHERE end_snapshot IS NULL AND schema_id = {})",
+            target.schema_id()
         );
         let text = |name: Option<&str>| name.map_or(Sql::new("NULL::VARCHAR"), literal);
         let columns = tables.iter().map(|table| {
@@ -97,6 +96,11 @@ fn key_of(table: &MirrorTable) -> Option<&str> {
 /// Returns a column of a row as an integer.
 pub fn number(row: &TextRow, index: usize) -> Option<i64> {
     row[index].as_ref()?.parse().ok()
+}
+
+/// Returns the integers of a query's first column.
+pub fn numbers(session: &Session, query: &Sql) -> Result<Vec<i64>> {
+    Ok(session.query(query)?.iter().filter_map(|row| number(row, 0)).collect())
 }
 
 /// Returns the Unix time in milliseconds from the UUIDv7 in a file's name (RFC 9562, 5.7).

@@ -1,35 +1,28 @@
 //! Runs lake maintenance on the applier's thread, between batches. [`MaintenanceStep`] describes
 //! the steps.
 //!
-//! Rewriting a table that has inlined rows corrupts its earlier snapshots (design note 026). A
-//! flush therefore precedes every rewrite. Another applier may take over in between. So each
-//! compaction checks the owner in its transaction, and commits only if no other commit has
-//! intervened (design note 101).
+//! A step reads the files of all tables in one query, and then visits only the tables that need it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::Version;
 
 use super::cold::move_file;
-use super::compaction::{self, Compaction};
-use super::connection::LakeConnection;
-use super::ducklake_1_5::{
-    altered, flush_drops, hold_for_flush, prepare_rewrite, read_versions, refresh_schema, touch_schema, was_stale,
-    with_retries,
-};
+use super::compaction::{self, COMPACTED, Compaction};
+use super::connection::{LakeConnection, Retries};
 use super::expiry::Expiry;
-use super::files::CatalogFiles;
-use super::inlining::Inlining;
+use super::files::{CatalogFiles, numbers};
+use super::metadata::MetadataWriter;
 use super::pins::Pins;
-use super::table_files::{Rewrite, TableFiles};
+use super::settings;
+use super::table_files::{Job, TableFiles};
 use crate::tiered::{DataFile, TierLink, TierRules};
-use crate::{Connection, MaintenanceRequest, MaintenanceStep, StepReport, state};
-use maniac_host::TextRow;
-use maniac_model::error::{Error, Result};
+use crate::{Connection, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport, state};
+use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, REJECTS_TABLE, STATE_TABLE, Tables};
-use maniac_model::source::{Commit, now_ms};
+use maniac_model::source::now_ms;
 use maniac_model::sql::{Joined, Sql, literal, sql};
 
 /// The most snapshots to expire in one statement, which lists them.
@@ -38,17 +31,13 @@ const EXPIRED_TOGETHER: usize = 50_000;
 const GRACE: Duration = Duration::from_secs(10 * 60);
 /// The share of deleted rows at which a file is rewritten.
 const DELETED_SHARE: f64 = 0.25;
-/// The most tables to flush in one transaction.
-const FLUSHED_TOGETHER: usize = 100;
-/// The metadata tables of every mirror.
-const OWN_TABLES: [&str; 3] = [STATE_TABLE, COLUMNS_TABLE, REJECTS_TABLE];
+/// The metadata tables that may need a compaction. The state table always has one file.
+const OWN_TABLES: [&str; 2] = [COLUMNS_TABLE, REJECTS_TABLE];
 
 /// Tracks pending maintenance work.
 pub struct MaintenanceState {
     /// True if batches were applied since the last complete run.
     pub is_due: bool,
-    /// The mirror names of the tables that may have inlined rows or deletions.
-    inlined: HashSet<String>,
     /// The progress of thinning snapshots.
     pub expiry: Expiry,
     /// Present if the lake belongs to a tiered mirror.
@@ -57,7 +46,7 @@ pub struct MaintenanceState {
 
 impl MaintenanceState {
     pub fn new(link: Option<Arc<TierLink>>) -> MaintenanceState {
-        MaintenanceState { is_due: true, inlined: HashSet::new(), expiry: Expiry::default(), link }
+        MaintenanceState { is_due: true, expiry: Expiry::default(), link }
     }
 
     /// Returns all steps if batches were applied, and otherwise only the time-based steps.
@@ -68,86 +57,40 @@ impl MaintenanceState {
         };
         MaintenanceRequest { steps, dry_run: false, older_than: None }
     }
-
-    /// Marks the tables that the commits change as needing a flush.
-    pub fn track(&mut self, commits: &[Commit], tables: &Tables) {
-        for commit in commits {
-            for name in commit.tables.iter().map(|changes| &changes.table).chain(commit.unfollowed()) {
-                let table = tables.position(name).map(|index| &tables[index]);
-                if let Some(table) = table.filter(|table| !self.inlined.contains(&table.name)) {
-                    self.inlined.insert(table.name.clone());
-                }
-            }
-        }
-    }
-
-    /// Marks new and altered tables as needing a flush.
-    pub fn track_changed(&mut self, before: &Tables, tables: &Tables) {
-        self.inlined.extend(tables.unlike(before).map(|table| table.name.clone()));
-    }
-
-    /// Marks all tables as needing a flush.
-    pub fn track_all(&mut self, tables: &Tables) {
-        self.inlined = tables.iter().map(|table| table.name.clone()).collect();
-    }
 }
 
 /// Implements [`crate::Maintain::maintain`].
 pub fn run(
     lake: &mut LakeConnection,
-    maintenance: &mut MaintenanceState,
-    inlining: &mut Inlining,
+    MaintenanceState { is_due, expiry, link }: &mut MaintenanceState,
     request: &MaintenanceRequest,
-    keep: Duration,
+    settings: MaintenanceSettings,
     (tables, views): (&Tables, &[String]),
     version: Version,
 ) -> Result<Vec<StepReport>> {
-    let compacts = !request.dry_run && request.steps.iter().any(|step| step.compacts());
-    let expires = !request.dry_run && request.steps.contains(&MaintenanceStep::Expire);
-    // Persist the watermark first, because the snapshots that record it may expire.
-    if compacts || expires && !lake.applied.is_closed() {
-        lake.persist_watermark(version, compacts)?;
-    }
+    settings::check(&lake.connection)?;
+    state::check_owner(&lake.connection)?;
     let own = OWN_TABLES.iter().map(|table| table.to_string()).chain(views.iter().cloned()).collect();
-    let MaintenanceState { inlined, expiry, link, .. } = maintenance;
-    let mut run = Run {
-        lake,
-        inlining,
-        inlined,
-        expiry,
-        link: link.as_deref(),
-        request,
-        keep,
-        tables,
-        own,
-        version,
-        reports: Vec::new(),
-    };
-    let outcome = run.steps();
-    let reports = run.reports;
-    for StepReport { step, name, count, unit } in reports.iter().filter(|_| !request.dry_run) {
+    let mut run =
+        Run { lake, expiry, link: link.as_deref(), request, settings, tables, own, version, reports: Vec::new() };
+    let outcome = run.try_all(&request.steps, |run, step| run.step(*step));
+    for StepReport { step, name, count, unit } in run.reports.iter().filter(|_| !request.dry_run) {
         tracing::info!(%step, name, count, unit, "maintenance step finished");
-    }
-    if compacts {
-        lake.applied.invalidate_snapshot();
-        lake.persist_watermark(version, false)?;
     }
     outcome?;
     if request.steps == MaintenanceStep::ALL && !request.dry_run {
-        maintenance.is_due = false;
+        *is_due = false;
     }
-    Ok(reports)
+    Ok(run.reports)
 }
 
 /// The execution of one maintenance request.
 struct Run<'r> {
     lake: &'r mut LakeConnection,
-    inlined: &'r mut HashSet<String>,
-    inlining: &'r mut Inlining,
     expiry: &'r mut Expiry,
     link: Option<&'r TierLink>,
     request: &'r MaintenanceRequest,
-    keep: Duration,
+    settings: MaintenanceSettings,
     tables: &'r Tables,
     /// The metadata tables and auxiliary tables, such as those of materialized views.
     own: Vec<String>,
@@ -156,180 +99,102 @@ struct Run<'r> {
 }
 
 impl Run<'_> {
-    fn steps(&mut self) -> Result<()> {
-        let (has_cold, mut first) = (self.link.is_some_and(|link| link.rules.cold.is_some()), Ok(()));
-        for step in &self.request.steps {
-            match self.step_or_refresh(*step) {
-                // Expiry and cleanup must still run while cold storage is unavailable.
-                outcome if has_cold && *step != MaintenanceStep::Flush => first = first.and(outcome),
-                outcome => outcome?,
+    /// Runs `work` for each item, and returns the first error. It continues after an error, unless
+    /// the lake itself cannot be verified.
+    fn try_all<T>(
+        &mut self,
+        items: impl IntoIterator<Item = T>,
+        work: impl Fn(&mut Self, T) -> Result<()>,
+    ) -> Result<()> {
+        let mut first = Ok(());
+        for item in items {
+            let Err(error) = work(self, item) else { continue };
+            first = first.and(Err(error));
+            if self.lake.connection.verify().is_err() {
+                break;
             }
         }
         first
     }
 
-    fn step_or_refresh(&mut self, step: MaintenanceStep) -> Result<()> {
-        let mut outcome = self.step(step);
-        if outcome.as_ref().is_err_and(|error| was_stale(self.lake, error)) {
-            self.lake.applied.invalidate_snapshot();
-            outcome = refresh_schema(self.lake, self.version).and_then(|()| self.step(step));
-        }
-        if let Err(error) = &outcome {
-            tracing::warn!(
-                %step,
-                kind = ?error.kind(),
-                "maintenance step failed"
-            );
-        }
-        let mirror_name = || self.lake.connection.target.display_name();
-        outcome.map_err(|error| {
-            Error::with_kind(error.kind(), format!("maintenance of {}, step {step}: {error}", mirror_name()))
-        })
-    }
-
     fn step(&mut self, step: MaintenanceStep) -> Result<()> {
-        match step {
-            MaintenanceStep::Flush => self.flush(),
-            MaintenanceStep::Rewrite => self.rewrite(),
-            MaintenanceStep::Merge => self.merge(),
+        let outcome = match step {
+            MaintenanceStep::Rewrite | MaintenanceStep::Merge => self.compact(step),
             MaintenanceStep::Move => self.move_old(),
             MaintenanceStep::Expire => self.expire(),
             MaintenanceStep::Clean => self.clean(),
-        }
-    }
-
-    /// Flushes inlined data. Altered tables share a transaction, because DuckLake reloads all
-    /// tables after each flush that drops an inlined data table.
-    fn flush(&mut self) -> Result<()> {
-        let (own, inlined) = (self.own.clone(), &self.inlined);
-        let tables = self.tables.iter().map(|table| table.name.clone()).filter(|table| inlined.contains(table));
-        let altered = altered(self.lake)?;
-        let (together, alone): (Vec<_>, Vec<_>) = tables.chain(own).partition(|table| altered.contains(table));
-        let mut parts = together.chunks(FLUSHED_TOGETHER).chain(alone.chunks(1));
-        parts.try_for_each(|tables| self.flush_tables(tables))
-    }
-
-    /// Flushes the tables in one transaction. If that fails, for example because of conflicts with
-    /// a busy client, flushes them one at a time.
-    fn flush_tables(&mut self, tables: &[String]) -> Result<()> {
-        if !self.request.dry_run {
-            self.lake.prepare_inserts()?;
-        }
-        read_versions(self.lake, tables)?;
-        let drops = flush_drops(self.lake, tables)?;
-        let statement = |table: &String| {
-            sql!(
-                "SELECT table_name::VARCHAR, rows_flushed::VARCHAR FROM \
-                 ducklake_flush_inlined_data({}, schema_name => {}, table_name => {})",
-                self.lake_name(),
-                self.schema_name(),
-                literal(table)
-            )
         };
-        let statements: Vec<Sql> = tables.iter().map(statement).collect();
-        self.lake.connection.with_continuity(|continuity| continuity.files().flushed = tables.to_vec());
-        let outcome = self.compact(MaintenanceStep::Flush, &statements, "rows", drops);
-        self.lake.connection.with_continuity(|continuity| continuity.files().flushed.clear());
-        match outcome {
-            Err(error) if tables.len() > 1 && !was_stale(self.lake, &error) => {
-                tracing::debug!(kind = ?error.kind(), "flush failed; retrying table by table");
-                return tables.chunks(1).try_for_each(|table| self.flush_tables(table));
-            }
-            outcome => outcome?,
-        }
-        if drops && !self.request.dry_run {
-            // DuckLake commits the drop separately, and a reader may have cached the new schema
-            // version before that.
-            self.lake.applied.invalidate_snapshot();
-            refresh_schema(self.lake, self.version)?;
-        }
-        if !self.request.dry_run {
-            tables.iter().for_each(|table| _ = self.inlined.remove(table));
-        }
-        Ok(())
+        outcome.map_err(|error| {
+            tracing::warn!(%step, kind = ?error.kind(), "maintenance step failed");
+            let mirror = self.lake.connection.target.display_name();
+            Error::with_kind(error.kind(), format!("maintenance of {mirror}, step {step}: {error}"))
+        })
     }
 
-    fn rewrite(&mut self) -> Result<()> {
-        if !self.request.dry_run && !self.request.steps.contains(&MaintenanceStep::Flush) {
-            self.flush()?;
-        }
-        for (table, files) in self.compact_tiered(MaintenanceStep::Rewrite)? {
-            let Rewrite { threshold, by_name } =
-                files.rewrite(self.link.map_or(DELETED_SHARE, |link| link.rules.dirty_ratio));
-            if let Some(share) = threshold {
-                prepare_rewrite(self.lake, &table, self.request.dry_run)?;
-                let sql = sql!(
-                    "SELECT table_name::VARCHAR, files_processed::VARCHAR FROM \
-                     ducklake_rewrite_data_files({}, {}, schema => {}, delete_threshold => {share})",
-                    self.lake_name(),
-                    literal(&table),
-                    self.schema_name()
-                );
-                self.compact(MaintenanceStep::Rewrite, &[sql], "files", false)?;
-            }
-            by_name.iter().try_for_each(|paths| self.rewrite_by_name(&table, paths))?;
-        }
-        Ok(())
-    }
-
-    fn rewrite_by_name(&mut self, table: &str, paths: &[String]) -> Result<()> {
-        if !self.request.dry_run {
-            // An option of the lake may inline the rows in spite of the session's setting.
-            self.inlined.insert(table.to_string());
-            self.inlining.set(&self.lake.connection.session, false)?;
-            let outcome =
-                compaction::reinsert(self.lake, table, &compaction::is_in(paths), &Sql::default(), self.version);
-            outcome.and(self.inlining.set(&self.lake.connection.session, true))?;
-        }
-        let (step, name) = (MaintenanceStep::Rewrite, table.to_string());
-        self.reports.push(StepReport { step, name, count: paths.len() as u64, unit: "files" });
-        Ok(())
-    }
-
-    fn merge(&mut self) -> Result<()> {
-        for (table, files) in self.compact_tiered(MaintenanceStep::Merge)? {
-            if let Some(bytes) = files.merge_below() {
-                let sql = sql!(
-                    "SELECT table_name::VARCHAR, files_processed::VARCHAR \
-                     FROM ducklake_merge_adjacent_files({}, {}, schema => {}, max_file_size => {bytes})",
-                    self.lake_name(),
-                    literal(&table),
-                    self.schema_name()
-                );
-                self.compact(MaintenanceStep::Merge, &[sql], "files", false)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Runs targeted compaction on the tables that support it. Returns the remaining tables, which
-    /// DuckLake must compact, with their files.
-    fn compact_tiered(&mut self, step: MaintenanceStep) -> Result<Vec<(String, TableFiles)>> {
-        let mut catalog_files = self.link.map(|link| self.catalog_files(link)).transpose()?.unwrap_or_default();
-        let mut left = Vec::new();
-        for table in self.tables.iter() {
-            let files = catalog_files.remove(&table.name).unwrap_or_default();
-            let rules = self.link.map(|link| &link.rules);
-            let Some((rules, jobs)) =
-                rules.and_then(|rules| Some((rules, plan_compactions(step, rules, table, &files)?)))
-            else {
-                left.push(table.name.clone());
-                continue;
-            };
-            for job in jobs.into_iter().filter(|job| job.is_possible(table)) {
-                if !self.request.dry_run {
-                    job.run(self.lake, rules, table, self.version)?;
+    /// Runs targeted compactions in the tiered tables that support them, and DuckLake's elsewhere.
+    fn compact(&mut self, step: MaintenanceStep) -> Result<()> {
+        let tier_files = self.link.map(|link| self.catalog_files(link)).transpose()?.unwrap_or_default();
+        let files = TableFiles::read(&self.lake.connection)?;
+        let (rules, own) = (self.link.map(|link| &link.rules), self.own.clone());
+        let mirrored = self.tables.iter().map(|table| (&table.name, Some(table)));
+        self.try_all(mirrored.chain(own.iter().map(|name| (name, None))), |run, (name, table)| {
+            if let (Some(rules), Some(table), Some(files)) = (rules, table, tier_files.get(name))
+                && let Some(compactions) = plan_compactions(step, rules, table, files)
+            {
+                for compaction in compactions {
+                    if !run.request.dry_run {
+                        compaction.run(run.lake, rules, table, run.version)?;
+                    }
+                    run.report_files(step, name, compaction.files());
                 }
-                self.reports.push(StepReport { step, name: table.name.clone(), count: job.files(), unit: "files" });
+                return Ok(());
+            }
+            let Some(files) = files.get(&name.to_ascii_lowercase()) else { return Ok(()) };
+            let jobs = match step {
+                MaintenanceStep::Rewrite => files.rewrites(rules.map_or(DELETED_SHARE, |rules| rules.dirty_ratio)),
+                _ => Vec::from_iter(files.merge()),
+            };
+            jobs.iter().try_for_each(|job| run.run_job(name, job).map(|count| run.report_files(step, name, count)))
+        })
+    }
+
+    /// Returns the number of compacted files. DuckLake's own compaction is preferred, because
+    /// `table_changes` does not show it, but it cannot commit beside a busy client.
+    fn run_job(&mut self, table: &str, Job { call, groups }: &Job) -> Result<u64> {
+        let planned = groups.iter().map(|paths| paths.len() as u64).sum();
+        if self.request.dry_run {
+            return Ok(planned);
+        }
+        if let Some((function, argument)) = call {
+            load_schema_versions(&self.lake.connection, table)?;
+            let (lake, name, schema) = (self.lake_name(), literal(table), literal(&self.lake.connection.target.schema));
+            let statement =
+                sql!("SELECT files_processed::VARCHAR FROM {function}({lake}, {name}, schema => {schema}, {argument})");
+            loop {
+                match self.call_compaction(table, &statement) {
+                    Err(error) if error.database_cause() != Some(&DatabaseCause::SnapshotTaken) => return Err(error),
+                    Err(_) if self.lake.is_contended() => break,
+                    Err(_) => {}
+                    Ok(files) => return Ok(files),
+                }
             }
         }
-        left.extend(self.own.iter().cloned());
-        read_versions(self.lake, &left)?;
-        let mut files = TableFiles::read(&self.lake.connection)?;
-        Ok(left
-            .into_iter()
-            .filter_map(|table| files.remove(&table.to_ascii_lowercase()).map(|files| (table, files)))
-            .collect())
+        groups.iter().try_for_each(|paths| compaction::reinsert_files(self.lake, table, paths, self.version))?;
+        Ok(planned)
+    }
+
+    /// Runs one of DuckLake's compactions in its own transaction, and returns its number of files.
+    fn call_compaction(&mut self, table: &str, statement: &Sql) -> Result<u64> {
+        let (lake, version) = (&mut *self.lake, self.version);
+        lake.begin()?;
+        lake.retries = Retries::Never;
+        lake.connection.with_continuity(|continuity| continuity.files().writes_only(table));
+        let outcome = lake.check_owner().and_then(|()| {
+            lake.set_commit_message(&format!("{table}{COMPACTED}{version}"), Some(version))?;
+            let _bulk = lake.connection.session.activity().bulk_work();
+            numbers(&lake.connection.session, statement)
+        });
+        lake.end(outcome.is_ok()).and(outcome).map(|counts| counts.iter().sum::<i64>() as u64)
     }
 
     fn move_old(&mut self) -> Result<()> {
@@ -343,10 +208,10 @@ impl Run<'_> {
         for table in self.tables.iter() {
             let due: Vec<&DataFile> = files.get(&table.name).into_iter().flatten().filter(is_due).collect();
             if !self.request.dry_run {
-                due.iter().try_for_each(|file| move_file(self.lake, &table.name, file, directory))?;
+                let _bulk = self.lake.connection.session.activity().bulk_work();
+                due.iter().try_for_each(|file| move_file(&self.lake.connection, &table.name, file, directory))?;
             }
-            let (step, name, count) = (MaintenanceStep::Move, table.name.clone(), due.len() as u64);
-            self.reports.extend((count > 0).then_some(StepReport { step, name, count, unit: "files" }));
+            self.report_files(MaintenanceStep::Move, &table.name, due.len() as u64);
         }
         Ok(())
     }
@@ -365,10 +230,12 @@ impl Run<'_> {
     fn expire(&mut self) -> Result<()> {
         let in_use = self.link.map(TierLink::snapshots_in_use).unwrap_or_default();
         let (old, progress) =
-            self.expiry.plan(&self.lake.connection, self.keep, self.request.older_than, |id| in_use.contains(&id))?;
+            self.expiry
+                .plan(&self.lake.connection, self.settings, self.request.older_than, |id| in_use.contains(&id))?;
         for part in old.chunks(EXPIRED_TOGETHER) {
             // After a takeover, the list may name snapshots that the successor needs.
-            self.lake.check_owner()?;
+            state::check_owner(&self.lake.connection)?;
+            let _bulk = self.lake.connection.session.activity().bulk_work();
             self.lake.connection.session.query(&sql!(
                 "SELECT snapshot_id::VARCHAR \
                  FROM ducklake_expire_snapshots({}, versions => [{}], dry_run => {})",
@@ -392,6 +259,10 @@ impl Run<'_> {
         if let Some(catalog) = Pins::find(session, target) {
             Pins { session, catalog: &catalog }.hold()?;
         }
+        if target.is_in_sqlite() {
+            MetadataWriter::open(session, &target.metadata())?.normalize_deletion_times()?;
+        }
+        let _bulk = session.activity().bulk_work();
         let paths = session.query(&sql!(
             "SELECT path::VARCHAR FROM ducklake_cleanup_old_files({}, \
              older_than => now() - to_seconds({}), dry_run => {})",
@@ -415,51 +286,27 @@ impl Run<'_> {
         literal(&self.lake.connection.target.catalog)
     }
 
-    fn schema_name(&self) -> Sql {
-        literal(&self.lake.connection.target.schema)
+    fn report_files(&mut self, step: MaintenanceStep, table: &str, count: u64) {
+        self.reports.extend((count > 0).then(|| StepReport { step, name: table.to_string(), count, unit: "files" }));
     }
+}
 
-    /// Runs DuckLake's compaction statements in their own transaction. A flush that `drops` inlined
-    /// data tables also increments the schema version. A dry run is rolled back, which makes
-    /// DuckLake delete the new files.
-    fn compact(&mut self, step: MaintenanceStep, statements: &[Sql], unit: &'static str, drops: bool) -> Result<()> {
-        let (version, commit) = (self.version, !self.request.dry_run);
-        let renews = drops && commit;
-        let rows = with_retries(self.lake, |lake| {
-            lake.connection.begin()?;
-            let mut hold = None;
-            let run = |sql: &Sql| {
-                if drops {
-                    hold_for_flush(lake, &mut hold)?;
-                }
-                lake.connection.session.query(sql)
-            };
-            let Connection { session, target, owner, .. } = &lake.connection;
-            let owned = state::check_owner(session, target, owner);
-            let rows = owned.and_then(|()| statements.iter().map(run).collect::<Result<Vec<_>>>());
-            drop(hold);
-            let outcome = rows.and_then(|rows| {
-                let rows: Vec<TextRow> = rows.into_iter().flatten().collect();
-                if renews {
-                    touch_schema(lake)?;
-                }
-                // A flush of deletions alone returns no rows. Without a label its snapshot would
-                // never expire.
-                if commit {
-                    lake.set_commit_message(&format!("{step}, at version {version}"), Some(version))?;
-                }
-                Ok(rows)
-            });
-            let ended = lake.connection.end(outcome.is_ok() && commit);
-            Ok((if ended.is_ok() { outcome? } else { outcome.unwrap_or_default() }, ended))
-        })?;
-        for row in rows {
-            let mut row = row.into_iter().map(Option::unwrap_or_default);
-            let (name, count) = (row.next().unwrap_or_default(), row.next().unwrap_or_default());
-            self.reports.push(StepReport { step, name, count: count.parse().unwrap_or(0), unit });
-        }
-        Ok(())
+/// Makes DuckLake cache the schema versions in which a table changed. A compaction of DuckLake 1.5.5
+/// may load them as of the wrong snapshot, and `AT` is then wrong in this process (design note 026).
+fn load_schema_versions(Connection { session, target, .. }: &Connection, table: &str) -> Result<()> {
+    let (catalog, state) = (target.metadata(), target.table(STATE_TABLE));
+    let snapshots = sql!(
+        "SELECT min(snapshot_id)::VARCHAR FROM {catalog}.ducklake_snapshot WHERE schema_version IN \
+         (SELECT schema_version FROM {catalog}.ducklake_schema_versions JOIN {catalog}.ducklake_table USING (table_id) \
+         WHERE end_snapshot IS NULL AND schema_id = {} AND table_name = {}) GROUP BY schema_version",
+        target.schema_id(),
+        literal(table)
+    );
+    for snapshot in numbers(session, &snapshots)? {
+        // The query fails if the table did not exist yet, but it still loads the schema version.
+        drop(session.query(&sql!("SELECT NULL::VARCHAR FROM {state} AT (VERSION => {snapshot}) LIMIT 0")));
     }
+    Ok(())
 }
 
 /// Plans a step for a tiered table, or returns `None` to leave it to DuckLake. DuckLake cannot
@@ -474,7 +321,7 @@ fn plan_compactions(
     if compaction::is_by_rowids(table) {
         return Some(if rewrites { compaction::dirty(files, ratio) } else { compaction::small(files) });
     }
-    let is_sorted_here = !compaction::has_layout(table) && compaction::has_filename_column(table);
+    let is_sorted_here = !compaction::has_layout(table);
     match (rewrites, is_sorted_here) {
         (_, false) if !files.iter().any(DataFile::is_cold) => None,
         (true, true) => Some(compaction::dirty_around(files, ratio)),

@@ -1,38 +1,40 @@
-//! The sink for tables in a DuckLake.
+//! The sink for tables in a DuckLake. It writes rows only as Parquet files, through DuckLake's SQL
+//! (design note 140).
 //!
 //! ```text
 //!   sink                implements the sink traits
-//!     catalog_writer    writes small inserts directly, using catalog and column_stats
-//!     inlining          chooses between inlined rows and files
-//!   maintenance         flush, rewrite, merge, move, expire, clean
+//!   maintenance         rewrite, merge, move, expire, clean
 //!     compaction, cold  compact and move the files of a tiered mirror, listed by files
 //!     table_files       chooses the files of other tables to compact
 //!     expiry            chooses the snapshots that expire
 //!     pins              keeps the files that Iceberg snapshots need
-//!   connection          runs transactions and labels their snapshots
-//!   watermark           derives the applied version from those labels
-//!   ducklake_1_5/       workarounds for DuckLake bugs
+//!   connection          runs transactions, labels their snapshots, and handles conflicts
+//!     settings          checks the lake's format and options before each transaction
+//!   snapshots           finds snapshots by their labels
+//!   metadata            has all direct writes to DuckLake's metadata tables
+//!   process_lock        admits one process to a catalog in SQLite
+//!   upgrade             reads what earlier releases have left in a lake
 //! ```
 
-mod catalog;
-mod catalog_writer;
 mod cold;
-mod column_stats;
 mod compaction;
 mod connection;
-mod ducklake_1_5;
 mod expiry;
 mod files;
-mod inlining;
 mod maintenance;
+pub mod metadata;
 mod pins;
+mod process_lock;
+mod settings;
 mod sink;
+mod snapshots;
 mod table_files;
-mod watermark;
+pub mod upgrade;
 
 pub use files::CatalogFiles;
+pub use metadata::AUTHOR;
 pub use pins::Pins;
 #[cfg(test)]
 pub use sink::COSTS;
 pub use sink::DuckLakeSink;
-pub use watermark::{AUTHOR, applied_time, applied_version, history, own_snapshot_filter, snapshot_at_version};
+pub use snapshots::{history, own_snapshot_filter, snapshot_at_version};

@@ -8,13 +8,10 @@ use maniac_host::{Session, columns};
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, sql};
 
+use super::metadata::MetadataWriter;
 use crate::Target;
 
-const SCHEDULE: &str = "ducklake_files_scheduled_for_deletion";
 const NEVER: &str = "TIMESTAMPTZ '9999-01-01 00:00:00+00'";
-/// Own files are scheduled under ids from here up to twice this. DuckLake's ids are smaller, and
-/// those of files that moved to cold storage are larger.
-const FIRST_ID: i64 = 1 << 61;
 
 /// The pins in a lake's catalog. Methods fail if DuckDB rejects a statement.
 ///
@@ -62,15 +59,13 @@ impl Pins<'_> {
 
     /// Schedules own files for deletion. `files` is a query with the column `path`.
     pub fn schedule_deletion(&self, files: &Sql) -> Result<()> {
-        let id = sql!("{FIRST_ID} + (hash(uuid()) % {FIRST_ID})::BIGINT");
-        let statement = sql!("INSERT INTO {}.{SCHEDULE} SELECT {id}, path, true, now() FROM ({files})", self.catalog);
-        self.session.run(&statement).map(drop)
+        MetadataWriter::open(self.session, self.catalog)?.schedule_deletion(files)
     }
 
     /// Holds the scheduled files that are pinned, and restarts the grace period of held files that
     /// are no longer pinned.
     pub fn hold(&self) -> Result<()> {
-        let (pins, schedule) = (self.table(), sql!("{}.{SCHEDULE}", self.catalog));
+        let pins = self.table();
         if self.session.value(&sql!("SELECT path FROM {pins} WHERE {} LIMIT 1", self.is_dropped()))?.is_some() {
             self.release(&self.is_dropped())?;
         }
@@ -79,11 +74,7 @@ impl Pins<'_> {
              OR parse_filename(path) IN (SELECT path FROM {pins} WHERE is_own = 0))"
         );
         let is_wrong = sql!("{is_pinned} <> (schedule_start::TIMESTAMPTZ = {NEVER})");
-        // A catalog in SQLite would take its write lock even for an update of no rows.
-        if self.session.value(&sql!("SELECT path FROM {schedule} WHERE {is_wrong} LIMIT 1"))?.is_some() {
-            let time = sql!("CASE WHEN {is_pinned} THEN {NEVER} ELSE now() END");
-            self.session.run(&sql!("UPDATE {schedule} SET schedule_start = {time} WHERE {is_wrong}"))?;
-        }
-        Ok(())
+        let time = sql!("CASE WHEN {is_pinned} THEN {NEVER} ELSE now() END");
+        MetadataWriter::open(self.session, self.catalog)?.reschedule_deletions(&is_wrong, &time)
     }
 }

@@ -1,6 +1,5 @@
 //! Creates and drops the secondary indexes that mappings declare (design note 137).
 
-use crate::faults::Faults;
 use crate::{Connection, Wal};
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
@@ -70,8 +69,12 @@ pub fn persist(connection: &Connection, wal: &Wal) -> Result<()> {
     Ok(())
 }
 
+/// Returns true before DuckDB 2.0. A secondary index then loses the changes that were replayed from
+/// the write-ahead log, if its database is closed before its table is used.
 fn loses_entries(connection: &Connection) -> Result<bool> {
-    Ok(Faults::of(&connection.session.catalog_value("SELECT version()")?.unwrap_or_default()).loses_index_entries)
+    let version = connection.session.catalog_value("SELECT version()")?.unwrap_or_default();
+    let major = version.strip_prefix('v').and_then(|number| number.split('.').next()?.parse::<u32>().ok());
+    Ok(major.is_none_or(|major| major < 2))
 }
 
 fn drop_index(Connection { session, target, .. }: &Connection, name: &str) -> Result<()> {

@@ -13,15 +13,15 @@ use crate::netting::NetTable;
 use crate::state::{self, VersionChange};
 use crate::traits::{Forking, RowWriter, SchemaWriter, Sink, Transactional};
 use crate::upsert::{self, Outcome};
-use crate::{Batch, Capabilities, Connection, Costs, Drift, Fork, Prepared};
+use crate::{Batch, Capabilities, Connection, Costs, Drift, Fork};
 use maniac_host::sessions::Lease;
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Step, Tables};
-use maniac_model::source::{Source, TableScan};
+use maniac_model::source::TableScan;
 use maniac_model::sql::{Sql, sql};
 
 pub const COSTS: Costs = Costs { decode: 1_000, write: 3_500, copy: 350, table: 10_000_000 };
-static CAPABILITIES: Capabilities = Capabilities { costs: &COSTS, renames_altered: true, direct_writes: None };
+static CAPABILITIES: Capabilities = Capabilities { costs: &COSTS, renames_altered: true };
 
 /// The sink for a DuckDB database.
 pub struct NativeSink {
@@ -127,7 +127,7 @@ impl SchemaWriter for NativeSink {
 }
 
 impl RowWriter for NativeSink {
-    fn fill(&mut self, _: &MirrorTable, _: &dyn Source, _: maniac_base::Version, statement: &Sql) -> Result<u64> {
+    fn fill(&mut self, _: &MirrorTable, statement: &Sql) -> Result<u64> {
         self.connection.session.run(statement)
     }
 
@@ -168,8 +168,7 @@ impl RowWriter for NativeSink {
             self.bloat.overwrite(&table.name, update.long_text_rows());
             return update.apply(&self.connection, search);
         }
-        let mut insert = |_: &Sql, statement: &Sql| self.connection.session.run(statement).map(drop);
-        upsert::apply(&self.connection, table, search, changes, &mut insert)
+        upsert::apply(&self.connection, table, search, changes)
     }
 }
 
@@ -205,7 +204,7 @@ impl Sink for NativeSink {
         keys.refresh(&self.connection, &own)
     }
 
-    fn prepare(&mut self, batch: &Batch<'_>) -> Result<Prepared> {
+    fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
         self.state.shared.batch_version = batch.commits.last().map(|last| last.version);
         let idle = self.state.shared.forks.idle(&self.connection);
         if !idle.is_empty() {
@@ -214,7 +213,7 @@ impl Sink for NativeSink {
             self.end(removed.is_ok()).and(removed)?;
         }
         self.state.keys.record_lookups(batch);
-        Ok(Prepared::Ready)
+        Ok(())
     }
 
     fn build_indexes(&mut self, tables: &Tables, is_cancelled: &(dyn Fn() -> bool + Sync)) {
@@ -231,7 +230,7 @@ impl Sink for NativeSink {
         let tables = self.state.shared.lost(&self.connection, tables, fingerprint != self.checked_fingerprint)?;
         // Keep no fingerprint if there is drift, so that a failed repair is retried.
         self.checked_fingerprint = fingerprint.filter(|_| tables.is_empty());
-        Ok(Drift { tables, ..Drift::default() })
+        Ok(tables)
     }
 
     fn forking(&mut self) -> Result<&mut dyn Forking> {

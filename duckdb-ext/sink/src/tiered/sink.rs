@@ -17,7 +17,7 @@ use crate::state::VersionChange;
 use crate::tiered::{LakeInventory, LakeTable, ReadCounter, TierLink, TieringKey};
 use crate::traits::{Forking, RowWriter, SchemaWriter, Sink, Tier, Transactional};
 use crate::upsert::{Outcome, Search};
-use crate::{Batch, Capabilities, Connection, Drift, Fork, Prepared, delta};
+use crate::{Batch, Capabilities, Connection, Drift, Fork, delta};
 use maniac_host::Handle;
 use maniac_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
@@ -317,8 +317,8 @@ impl SchemaWriter for TieredSink {
 }
 
 impl RowWriter for TieredSink {
-    fn fill(&mut self, table: &MirrorTable, source: &dyn Source, at: Version, statement: &Sql) -> Result<u64> {
-        self.native.fill(table, source, at, statement)
+    fn fill(&mut self, table: &MirrorTable, statement: &Sql) -> Result<u64> {
+        self.native.fill(table, statement)
     }
 
     fn filled(&mut self, table: &MirrorTable, rows: u64) -> Result<()> {
@@ -397,7 +397,7 @@ impl Sink for TieredSink {
         self.native.reload(&self.native_tables(tables))
     }
 
-    fn prepare(&mut self, batch: &Batch<'_>) -> Result<Prepared> {
+    fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
         self.at = batch.commits.last().map_or(self.at, |last| last.version);
         batch.commits.iter().for_each(|commit| self.recent.skip(commit.first..commit.version));
         // Inventories use source names, which can change without a schema step in the mirror.
@@ -428,7 +428,7 @@ impl Sink for TieredSink {
                     && self.create_view(&table.name, Some(&table.source), merged).is_ok();
                 if !is_sound {
                     tracing::warn!(table = table.name, "the lake snapshot of a tiered table is unusable");
-                    drift.tables.insert(table.source.clone());
+                    drift.insert(table.source.clone());
                 }
             }
             self.checked_at = drift.is_empty().then_some(losses);

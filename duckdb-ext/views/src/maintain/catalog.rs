@@ -21,6 +21,8 @@ pub struct StoredView {
     /// The reason why the view has stopped.
     pub stopped: Option<String>,
     pub is_deferred: bool,
+    #[serde(default)]
+    pub partition_by: Vec<String>,
     /// The version at which a refreshed view was computed.
     #[serde(skip)]
     pub version: Option<Version>,
@@ -38,7 +40,7 @@ pub struct StoredStep {
 }
 
 const COLUMNS: &str = "place BIGINT, view_name VARCHAR, query VARCHAR, kept_in VARCHAR, refresh_s BIGINT, \
-                       stopped VARCHAR, is_deferred BOOLEAN, version BIGINT, steps VARCHAR";
+                       stopped VARCHAR, is_deferred BOOLEAN, version BIGINT, steps VARCHAR, partition_by VARCHAR";
 
 pub fn create(session: &Session, target: &Target) -> Result<()> {
     session.run(&sql!("CREATE TABLE IF NOT EXISTS {} ({COLUMNS})", target.table(VIEWS_TABLE))).map(drop)
@@ -49,14 +51,15 @@ pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
     if !state::has_table(session, target, VIEWS_TABLE)? {
         return Ok(Vec::new());
     }
+    // The table of an earlier release lacks `partition_by`.
     let rows = session.query(&sql!(
-        "SELECT view_name, query, kept_in, refresh_s::VARCHAR, stopped, is_deferred::VARCHAR, version::VARCHAR, steps \
-         FROM {} ORDER BY place",
+        "SELECT view_name, query, kept_in, refresh_s::VARCHAR, stopped, is_deferred::VARCHAR, version::VARCHAR, steps, \
+         partition_by FROM (FROM {} UNION ALL BY NAME SELECT '' AS partition_by WHERE false) ORDER BY place",
         target.table(VIEWS_TABLE)
     ))?;
     let number = |text: Option<String>| text.and_then(|text| text.parse().ok());
-    let stored = rows.into_iter().filter_map(|row| match <[Option<String>; 8]>::try_from(row) {
-        Ok([Some(name), Some(sql), Some(backing_table), refresh, stopped, is_deferred, version, steps]) => {
+    let stored = rows.into_iter().filter_map(|row| match <[Option<String>; 9]>::try_from(row) {
+        Ok([Some(name), Some(sql), Some(backing_table), refresh, stopped, is_deferred, version, steps, keys]) => {
             Some(StoredView {
                 name,
                 sql,
@@ -64,6 +67,7 @@ pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
                 refresh: number(refresh),
                 stopped,
                 is_deferred: is_deferred.as_deref() == Some("true"),
+                partition_by: keys.and_then(|keys| serde_json::from_str(&keys).ok()).unwrap_or_default(),
                 version: number(version).map(Version),
                 steps: steps.and_then(|steps| serde_json::from_str(&steps).ok()).unwrap_or_default(),
             })
@@ -77,19 +81,25 @@ pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
 pub fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<()> {
     let table = writer.connection().target.table(VIEWS_TABLE);
     let session = &writer.connection().session;
-    session.run(&sql!("DELETE FROM {table}"))?;
+    let columns = writer.target().columns(session, VIEWS_TABLE).unwrap_or_default();
+    match columns.iter().any(|(name, _)| name == "partition_by") {
+        true => session.run(&sql!("DELETE FROM {table}"))?,
+        false => session.run(&sql!("CREATE OR REPLACE TABLE {table} ({COLUMNS})"))?,
+    };
     let rows = views.iter().enumerate().map(|(position, view)| {
         let text = |text: Option<&str>| text.map_or(Sql::new("NULL"), literal);
         let number = |number: Option<u64>| number.map_or(Sql::new("NULL"), |number| sql!("{number}"));
         let steps = serde_json::to_string(&view.steps).ok().filter(|_| !view.steps.is_empty());
+        let keys = serde_json::to_string(&view.partition_by).ok().filter(|_| !view.partition_by.is_empty());
         let texts = [&view.name, &view.sql, &view.backing_table].map(|text| literal(text)).iter().joined(", ");
         sql!(
-            "({position}, {texts}, {}, {}, {}, {}, {})",
+            "({position}, {texts}, {}, {}, {}, {}, {}, {})",
             number(view.refresh),
             text(view.stopped.as_deref()),
             view.is_deferred,
             number(view.version.map(|version| version.0)),
-            text(steps.as_deref())
+            text(steps.as_deref()),
+            text(keys.as_deref())
         )
     });
     let rows = rows.joined(", ");

@@ -39,6 +39,8 @@ pub struct MaterializedView {
     pub refresh: Option<Duration>,
     /// True if the view is never computed in a transaction of the mirror.
     pub is_deferred: bool,
+    /// The partition keys of the view's table in a lake.
+    pub partition_by: Vec<String>,
     /// True for a deferred view whose present query has not run yet.
     pub is_awaiting_rows: bool,
     /// The version of the rows, if that may be older than the mirror's.
@@ -119,6 +121,7 @@ impl MaterializedViews {
                 query: plan.map_or(Sql::default(), |plan| plan.query(target)),
                 refresh: view.refresh,
                 is_deferred: view.is_deferred,
+                partition_by: view.partition_by.clone(),
                 is_awaiting_rows: view.is_awaiting_rows(),
                 version: self.version_of(view),
                 computed_at: view.computed_at,
@@ -161,6 +164,7 @@ impl MaterializedViews {
         let known = self.list.iter().position(|view| view.is_named(request.name));
         let mut view = known.map_or_else(|| View::new(request.name), |index| self.list.remove(index));
         (view.sql, view.refresh, view.is_deferred) = (request.sql.to_string(), request.refresh, request.is_deferred);
+        view.partition_by = request.partition_by.to_vec();
         // Only then can other views be affected.
         self.needs_replan |= known.is_some() || self.has_stopped();
         (view.plan, view.state) = (Some(Arc::new(plan)), ViewState::NeedsRebuild);
@@ -189,10 +193,7 @@ impl MaterializedViews {
     /// Returns true if the requested view already exists, is live and can be read.
     pub fn is_current(&self, connection: &Connection, request: &ViewRequest<'_>) -> bool {
         let same = |view: &View| {
-            view.is_named(request.name)
-                && view.sql == request.sql
-                && view.refresh == request.refresh
-                && view.is_deferred == request.is_deferred
+            view.is_named(request.name) && *request == ViewRequest { name: request.name, ..view.request() }
         };
         self.list.iter().any(|view| {
             same(view) && view.state == ViewState::Live && (view.is_awaiting_rows() || view.is_intact(connection))

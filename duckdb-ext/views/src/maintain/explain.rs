@@ -31,7 +31,8 @@ impl MaterializedViews {
     /// Returns the steps that would maintain `sql`, in order.
     pub fn explain(&self, connection: &Connection, tables: &Tables, sql: &str) -> Vec<PlannedStep> {
         const NAME: &str = "NAME";
-        let (target, request) = (&connection.target, ViewRequest { name: "", sql, refresh: None, is_deferred: false });
+        let (target, request) =
+            (&connection.target, ViewRequest { name: "", sql, refresh: None, is_deferred: false, partition_by: &[] });
         let plan = match self.resolver.plan_request(&self.list, connection, tables, &request) {
             Ok(plan) => plan,
             Err(error) => {

@@ -332,9 +332,9 @@ impl MaterializedViews {
         if self.list.is_empty() { Ok(()) } else { self.write(writer) }
     }
 
-    /// Returns true if both have the same names and queries.
+    /// Returns true if both have the same definitions.
     pub fn has_same_definitions(&self, other: &MaterializedViews) -> bool {
-        let is_known = |view: &View| other.list.iter().any(|known| known.name == view.name && known.sql == view.sql);
+        let is_known = |view: &View| other.list.iter().any(|known| known.request() == view.request());
         self.list.len() == other.list.len() && self.list.iter().all(is_known)
     }
 

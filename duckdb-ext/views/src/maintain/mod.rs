@@ -10,6 +10,7 @@ pub mod explain;
 mod freshness;
 pub mod histories;
 pub mod index;
+mod lake_tier;
 pub mod materialized_views;
 mod propagation;
 pub mod refresh;

@@ -252,7 +252,7 @@ fn may_have_irrelevant_updates(table: &MirrorTable, changes: &NetTable) -> bool 
 
 /// Turns `DELTA` of a view's last step into that of the view. Returns false if it is empty.
 fn project_delta(Connection { session, target, .. }: &Connection, name: &str, plan: &ViewPlan) -> Result<bool> {
-    let Some(Graph { projection, .. }) = &plan.graph else { return Ok(true) };
+    let Some(Graph { projection, .. }) = plan.projected_graph() else { return Ok(true) };
     session.run(&plan.project_delta(projection))?;
     let mut affected = None;
     if projection.key.is_none() {

@@ -9,6 +9,7 @@ use crate::parse::error::{PlanError, PlanResult};
 use crate::parse::functions::Functions;
 use crate::parse::parser::Parser;
 use crate::parse::source::{Relation, Size};
+use crate::plan::partitioned::partitioned;
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::Class;
 use crate::plan::view_plan::{Mode, ViewPlan};
@@ -66,7 +67,21 @@ impl Resolver {
         let sql = self.renames.apply(connection, request.sql, |name| {
             relations.iter().any(|relation| relation.name.eq_ignore_ascii_case(name))
         });
-        let plan = ViewPlan::new(&planner, sql.as_deref().unwrap_or(request.sql), request.mode(), prefix)?;
+        let mut plan = ViewPlan::new(&planner, sql.as_deref().unwrap_or(request.sql), request.mode(), prefix)?;
+        if !request.partition_by.is_empty() {
+            plan = partitioned(&planner, plan, request.partition_by, prefix)?;
+            let is_in_lake = |name: &str| {
+                tables.iter().any(|table| table.name == name)
+                    || readable.iter().any(|view| view.name == name && !view.partition_by.is_empty())
+            };
+            if let Some(name) = plan.definition.reads.iter().find(|name| !target.lake && !is_in_lake(name)) {
+                let reason = format!(
+                    "it reads {name}, which only the hot tier maintains: with tiers, a partitioned view can read \
+                     tables and other partitioned views"
+                );
+                return Err(PlanError { reason, offset: None, is_final: true });
+            }
+        }
         if request.mode() == Mode::Query {
             return Ok(plan);
         }

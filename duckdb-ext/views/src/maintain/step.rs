@@ -69,11 +69,9 @@ impl Step {
         if let Some(rows) = rows {
             Arc::make_mut(&mut plan).query = rows.clone();
         }
-        writer.choose_view_storage(plan.has_floats())?;
         let Connection { session, target, .. } = writer.connection();
         let statements = Statements { target, name: &self.name, plan: &plan }.creation();
-        statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
-        writer.choose_view_storage(false)
+        statements.iter().try_for_each(|statement| session.run(statement).map(drop))
     }
 
     /// Applies the pending delta in `changes`. Returns false if the rows are known to be unchanged.
@@ -89,7 +87,6 @@ impl Step {
             return Ok(false);
         }
         let plan = &self.backfilled_plan();
-        writer.choose_view_storage(plan.has_floats())?;
         let Connection { session, target, .. } = writer.connection();
         let table = ViewTable::new(session, Statements { target, name: &self.name, plan }, demand);
         let skips_comparison = self.comparisons_to_skip > 0;
@@ -113,7 +110,6 @@ impl Step {
             self.bloat.dead += table.dead_rows.get();
             changed
         };
-        writer.choose_view_storage(false)?;
         match is_replaced || self.is_stale || plan.class == Class::Whole {
             true => self.recomputations += 1,
             false => self.incremental_updates += 1,

@@ -23,7 +23,7 @@ pub const SHADOW: &str = "_maniac_shadow_";
 pub const OLD: &str = "_maniac_old_";
 
 /// A request to create or replace a materialized view.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ViewRequest<'a> {
     /// The name in the mirror's schema.
     pub name: &'a str,
@@ -33,6 +33,8 @@ pub struct ViewRequest<'a> {
     pub refresh: Option<Duration>,
     /// True if the view must never be computed in a transaction of the mirror.
     pub is_deferred: bool,
+    /// The partition keys. With any, the view is a table of the lake.
+    pub partition_by: &'a [String],
 }
 
 impl ViewRequest<'_> {
@@ -73,6 +75,7 @@ pub struct View {
     /// The refresh interval, used if the query cannot be maintained incrementally.
     pub refresh: Option<Duration>,
     pub is_deferred: bool,
+    pub partition_by: Vec<String>,
     pub freshness: Freshness,
     /// The start of the last completed computation in this process.
     pub computed_at: Option<Instant>,
@@ -92,6 +95,7 @@ impl View {
             state: ViewState::NeedsRebuild,
             refresh: None,
             is_deferred: false,
+            partition_by: Vec::new(),
             freshness: Freshness::new(None, false, Duration::ZERO),
             computed_at: None,
             restart: Backoff::default(),
@@ -109,6 +113,7 @@ impl View {
                 _ => None,
             },
             is_deferred: self.is_deferred,
+            partition_by: self.partition_by.clone(),
             version: self.freshness.version,
             steps: self.stored_steps.clone(),
         }
@@ -129,13 +134,20 @@ impl View {
             state: stored.stopped.map_or(made, ViewState::Stopped),
             refresh,
             is_deferred: stored.is_deferred,
+            partition_by: stored.partition_by,
             freshness: Freshness::new(stored.version, true, stored.version.and(refresh).unwrap_or_default()),
             ..View::new(&stored.name)
         }
     }
 
     pub fn request(&self) -> ViewRequest<'_> {
-        ViewRequest { name: &self.name, sql: &self.sql, refresh: self.refresh, is_deferred: self.is_deferred }
+        ViewRequest {
+            name: &self.name,
+            sql: &self.sql,
+            refresh: self.refresh,
+            is_deferred: self.is_deferred,
+            partition_by: &self.partition_by,
+        }
     }
 
     pub fn is_shadow_or_old(&self) -> bool {
@@ -295,7 +307,7 @@ impl View {
             }
         }
         let Connection { session, target, .. } = writer.connection();
-        if plan.graph.is_some() && self.steps.len() == planned.len() {
+        if plan.projected_graph().is_some() && self.steps.len() == planned.len() {
             session.run(&sql!(
                 "CREATE VIEW {} AS {}",
                 target.table(&self.name),
@@ -310,7 +322,7 @@ impl View {
         let Some(plan) = &self.plan else { return Ok(()) };
         let Connection { session, target, .. } = writer.connection();
         let (backing_table, stores_rows) = (plan.backing_table(name, target), self.stores_rows());
-        if let Some(step) = self.steps.first_mut().filter(|_| plan.graph.is_none()) {
+        if let Some(step) = self.steps.last_mut().filter(|_| plan.projected_graph().is_none()) {
             step.name = name.to_string();
             if stores_rows {
                 step.index.remove(writer.connection(), &self.backing_table)?;
@@ -336,8 +348,9 @@ impl View {
                 (self.stores_rows() && !self.backing_table.is_empty()).then(|| self.backing_table.clone()),
             ),
             false => {
-                let created = if self.steps.is_empty() { self.stored_steps.len() } else { self.steps.len() };
-                self.stored_steps.iter().take(created).map(|step| step.table.clone()).collect()
+                let created = if self.steps.is_empty() { usize::MAX } else { self.steps.len() };
+                let own = Some(&self.backing_table).filter(|table| **table == self.name);
+                self.stored_steps.iter().map(|step| &step.table).chain(own).take(created).cloned().collect()
             }
         }
     }

@@ -19,5 +19,6 @@ pub mod step_plan;
 pub mod top;
 pub mod view_plan;
 
+pub mod partitioned;
 #[cfg(test)]
 mod tests;

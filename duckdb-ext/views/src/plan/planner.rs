@@ -74,7 +74,10 @@ impl Planner<'_> {
             (columns, _) => columns?,
         };
         let (class, cost, reason, joined) = (Class::Whole, Cost::Data, String::new(), Vec::new());
-        Ok((StepPlan { class, cost, reason, query, reads, columns, joined, shape: Shape::Whole }, foreign))
+        Ok((
+            StepPlan { class, cost, reason, query, reads, columns, joined, shape: Shape::Whole, partitions: None },
+            foreign,
+        ))
     }
 
     /// Gives the result of `unplanned` its delta rules. The class is `Whole` if the query has one

@@ -51,7 +51,7 @@ impl Statements<'_> {
         }
         let columns =
             plan.columns.iter().map(|Column { name, data_type }| match (ident(name), stored_type(target, data_type)) {
-                (name, stored) if stored == data_type => name,
+                (name, stored) if stored == data_type && plan.partitions.is_none() => name,
                 (name, stored) => sql!("CAST({name} AS {stored}) AS {name}"),
             });
         sql!("SELECT {} FROM ({})", columns.joined(", "), plan.query(target))
@@ -75,7 +75,9 @@ impl Statements<'_> {
             Shape::Aggregation(aggregation) => sql!("CREATE TABLE {table} ({})", aggregation.definition(self.target)),
             _ => return vec![sql!("CREATE TABLE {table} AS {query}")],
         };
-        vec![create, sql!("INSERT INTO {table} {query}")]
+        let partitions = self.plan.partitions.iter().filter(|_| self.target.lake);
+        let partitions = partitions.map(|keys| sql!("ALTER TABLE {table} SET PARTITIONED BY ({keys})"));
+        [create].into_iter().chain(partitions).chain([sql!("INSERT INTO {table} {query}")]).collect()
     }
 
     /// Returns the statements that propagate a table's delta into `changes`. With `is_new`, they

@@ -10,9 +10,8 @@
 //!   output        k0, n, CASE WHEN c1 > 0 THEN s1   the DuckDB view that users read
 //! ```
 
-use super::aggregation::{AggregateKind, Aggregation};
+use super::aggregation::Aggregation;
 use super::column::{Column, null_row, stored_type};
-use super::float_sum::is_float;
 use crate::parse::select::PLACEHOLDER;
 use crate::parse::source::{Relation, Size, Source};
 use maniac_model::schema::{MirrorColumn, MirrorTable};
@@ -114,6 +113,8 @@ pub struct StepPlan {
     /// One for each part of a union.
     pub joined: Vec<JoinedRows>,
     pub shape: Shape,
+    /// The list of partition keys, which applies in a lake.
+    pub partitions: Option<Sql>,
 }
 
 /// Replaces each numbered `PLACEHOLDER` with the result of `table`.
@@ -243,15 +244,8 @@ impl StepPlan {
         };
         types
             .into_iter()
-            .filter(|_| target.lake)
+            .filter(|_| target.lake || self.partitions.is_some())
             .find_map(|data_type| Target::unsupported_in_lake(stored_type(target, data_type)))
-    }
-
-    /// Returns true if the view has a floating-point column or stores an average.
-    pub fn has_floats(&self) -> bool {
-        matches!(&self.shape, Shape::Aggregation(aggregation) if aggregation.parts.iter().any(|part| part.kind == AggregateKind::Average))
-            || self.has_float_sums()
-            || self.columns.iter().any(|column| is_float(&column.data_type))
     }
 
     /// Returns the name of the table that stores the view `name`.

@@ -26,6 +26,8 @@ pub struct ViewPlan {
     /// The query as the user wrote it. Without a `graph`, it is also the view's only step.
     pub definition: Arc<StepPlan>,
     pub graph: Option<Graph>,
+    /// In a partitioned view, the step that stores the projection of `graph` under the view's name.
+    pub table: Option<Arc<StepPlan>>,
     /// True if the result may change although no table of the mirror does.
     pub is_volatile: bool,
     /// True if each read evaluates the current time. Such a view has no delta for other views.
@@ -78,8 +80,14 @@ impl ViewPlan {
             || calls(&statement).any(is_macro);
         let replaces_all =
             is_ordered || may_collate && whole.columns.iter().any(|column| column.data_type.contains("VARCHAR"));
-        let single =
-            |plan| ViewPlan { definition: Arc::new(plan), graph: None, is_volatile, reads_clock, replaces_all };
+        let single = |plan| ViewPlan {
+            definition: Arc::new(plan),
+            graph: None,
+            table: None,
+            is_volatile,
+            reads_clock,
+            replaces_all,
+        };
         let refreshed = |class, reason: &str| single(StepPlan { class, reason: reason.to_string(), ..whole.clone() });
         match mode {
             Mode::Query => {
@@ -131,9 +139,24 @@ impl ViewPlan {
     /// Returns the steps of the view `name` with their names, in dependency order.
     pub fn steps<'p>(&'p self, name: &'p str) -> Vec<(&'p str, &'p Arc<StepPlan>)> {
         match &self.graph {
-            Some(graph) => graph.steps.iter().map(|step| (step.name.as_str(), &step.plan)).collect(),
+            Some(graph) => graph
+                .steps
+                .iter()
+                .map(|step| (step.name.as_str(), &step.plan))
+                .chain(self.table.iter().map(|table| (name, table)))
+                .collect(),
             None => vec![(name, &self.definition)],
         }
+    }
+
+    /// Returns the graph, if its projection is computed when the view is read.
+    pub fn projected_graph(&self) -> Option<&Graph> {
+        self.graph.as_ref().filter(|_| self.table.is_none())
+    }
+
+    /// Returns the plan of the relation that has the view's name.
+    fn named(&self) -> &StepPlan {
+        self.table.as_ref().unwrap_or(&self.definition)
     }
 
     /// Returns the name of the table that stores the result of the view `name`.
@@ -143,7 +166,9 @@ impl ViewPlan {
 
     /// Returns the query of the DuckDB view that users read, or `None` if they read a table.
     pub fn output(&self, name: &str, target: &Target) -> Option<Sql> {
-        let Some(graph @ Graph { projection, .. }) = &self.graph else { return self.definition.output(name, target) };
+        let Some(graph @ Graph { projection, .. }) = self.projected_graph() else {
+            return self.named().output(name, target);
+        };
         let order = projection.order.iter().joined(", ");
         let order = if order.is_empty() { order } else { sql!(" ORDER BY {order}") };
         Some(sql!(
@@ -153,7 +178,7 @@ impl ViewPlan {
         ))
     }
 
-    fn projected(&self, projection: &Projection, name_of: &dyn Fn(usize, &str) -> Sql) -> Sql {
+    pub(super) fn projected(&self, projection: &Projection, name_of: &dyn Fn(usize, &str) -> Sql) -> Sql {
         let columns = projection.columns.iter().zip(&self.definition.columns).enumerate();
         columns
             .map(|(index, (text, Column { name, data_type }))| {
@@ -164,8 +189,8 @@ impl ViewPlan {
 
     /// Describes the view as an input of other views.
     pub fn as_table(&self, name: &str) -> MirrorTable {
-        let table = self.definition.as_table(name);
-        let key = self.graph.as_ref().and_then(|graph| graph.projection.key.clone());
+        let table = self.named().as_table(name);
+        let key = self.projected_graph().and_then(|graph| graph.projection.key.clone());
         MirrorTable { key: key.unwrap_or_else(|| table.key.clone()), ..table }
     }
 

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
@@ -23,7 +24,7 @@ pub fn lower_thread_priority() {
 }
 
 /// Returns the kernel's id of the calling thread.
-pub fn thread_id() -> u32 {
+fn thread_id() -> u32 {
     rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs()
 }
 
@@ -72,4 +73,24 @@ pub fn boot_id() -> String {
 
 pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
     Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, range.start, range.end - range.start)?)
+}
+
+/// Returns the type of the file system that has `path`, if it is FUSE or a network file system.
+pub fn nonlocal_file_system(path: &Path) -> io::Result<Option<String>> {
+    // The numbers are those of statfs(2) and of stat(1). virtiofs has that of FUSE.
+    let name = match rustix::fs::statfs(path)?.f_type as u32 {
+        0x6573_5546 => "FUSE",
+        0x6969 => "NFS",
+        0x517b | 0xfe53_4d42 | 0xff53_4d42 => "SMB",
+        0x0102_1997 => "9P",
+        0x00c3_6400 => "CephFS",
+        0x5346_414f | 0x6b41_4653 => "AFS",
+        0x0bd0_0bd0 => "Lustre",
+        0x4750_4653 => "GPFS",
+        0x0116_1970 => "GFS2",
+        0x7461_636f => "OCFS2",
+        0x786f_4256 => "vboxsf",
+        _ => return Ok(None),
+    };
+    Ok(Some(name.to_owned()))
 }

@@ -4,6 +4,7 @@ use std::ffi::CStr;
 use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
+use std::path::Path;
 use std::time::Duration;
 use std::{io, mem, ptr};
 
@@ -17,7 +18,7 @@ pub fn lower_thread_priority() {
 }
 
 /// Returns the Mach port of the calling thread.
-pub fn thread_id() -> u32 {
+fn thread_id() -> u32 {
     // SAFETY: the thread exists. The call adds no reference to the port.
     unsafe { libc::pthread_mach_thread_np(libc::pthread_self()) }
 }
@@ -86,4 +87,13 @@ pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
     [range.start..start, end..range.end]
         .into_iter()
         .try_for_each(|edge| crate::File::write_all_at(file, &vec![0; (edge.end - edge.start) as usize], edge.start))
+}
+
+/// Returns the type of the file system that has `path`, if it is FUSE or a network file system.
+pub fn nonlocal_file_system(path: &Path) -> io::Result<Option<String>> {
+    let stat = rustix::fs::statfs(path)?;
+    let name: String =
+        stat.f_fstypename.iter().map(|byte| char::from(*byte as u8)).take_while(|c| *c != '\0').collect();
+    // A volume of macFUSE may declare itself local.
+    Ok((stat.f_flags & libc::MNT_LOCAL as u32 == 0 || name.contains("fuse")).then_some(name))
 }

@@ -41,20 +41,22 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::{Access, Disk, File, Locks, Map, Open, Space, Stat, Words};
 
-pub use facilities::{ChangeQueue, SocketWait, end_with_parent, prefer_for_oom_kill, shorten_time_slice};
+pub use facilities::{ChangeQueue, end_with_parent, prefer_for_oom_kill, shorten_time_slice};
 pub use foreign::ForeignFile;
 pub use local_socket::{LocalListener, LocalStream, connect_local};
 pub use lock::LockMode;
 pub use new_file::NewFile;
 pub use notify::{Change, Interest, WatchId};
-pub use paths::{cache_directory, copy_permissions, lock_whole_file, path_from_bytes, read_user_file};
+pub use paths::{
+    cache_directory, copy_permissions, lock_whole_file, path_from_bytes, read_user_file, try_lock_whole_file,
+};
 pub use permissions::{
     access_for_copy, blocked_bits, hand_over, inherit_owner, is_exposed, limit_by_directories, process_access, restrict,
 };
-pub use process::{at_exit, duplicate_stderr, find_symbol, peek, thread_cpu_time};
+pub use process::{at_exit, duplicate_stderr, find_symbol, path_of_pipe, peek, thread_cpu_time};
 pub use reopen_guard::ReopenGuard;
 pub use signal::ignore_broken_pipes;
-pub use system::{ThreadClock, is_main_thread, lower_thread_priority, process_start_time, thread_id};
+pub use system::{ThreadClock, is_main_thread, lower_thread_priority, nonlocal_file_system, process_start_time};
 
 /// The [`Disk`] of the real operating system.
 #[derive(Clone, Copy, Debug, Default)]

@@ -44,6 +44,20 @@ pub fn lock_whole_file(path: &Path) -> io::Result<impl Send + use<>> {
     Ok(file)
 }
 
+/// Works like [`lock_whole_file`], but returns `None` instead of waiting.
+///
+/// # Errors
+/// Fails if the file cannot be created or locked.
+pub fn try_lock_whole_file(path: &Path) -> io::Result<Option<fs::File>> {
+    // Reading is enough for the lock, so another user may own the file.
+    let file = fs::File::open(path).or_else(|_| create(fs::File::options().create(true).append(true), path))?;
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(fs::TryLockError::WouldBlock) => Ok(None),
+        Err(fs::TryLockError::Error(error)) => Err(error),
+    }
+}
+
 /// Gives `to` the read and write permissions of `from`. Root also gives it that owner.
 ///
 /// # Errors

@@ -13,6 +13,11 @@ pub fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
+/// Returns a path by which this process can open a pipe again, while it is open.
+pub fn path_of_pipe(pipe: &std::io::PipeWriter) -> String {
+    format!("/dev/fd/{}", pipe.as_raw_fd())
+}
+
 /// Registers a function that runs when the process exits normally.
 pub fn at_exit(hook: extern "C" fn()) {
     // SAFETY: an `extern "C"` function cannot unwind. The extensions are never unloaded, so the

@@ -3,7 +3,6 @@
 mod inotify;
 mod isolated;
 mod socket_name;
-mod socket_wait;
 
 use std::fs::{self, File};
 use std::io;
@@ -20,7 +19,6 @@ use rustix::thread::futex;
 pub use inotify::ChangeQueue;
 pub use isolated::IsolatedFile;
 pub use socket_name::SocketName;
-pub use socket_wait::SocketWait;
 
 /// A bulk write starts the writeback after each window of this size.
 const WRITEBACK_BYTES: u64 = 4 << 20;

@@ -49,34 +49,6 @@ impl IsolatedFile {
     }
 }
 
-/// A thread's wait on a socket, which only Linux shows.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs, reason = "there is no value that has the fields")]
-pub struct SocketWait {
-    pub thread: u32,
-    pub peer: Vec<u8>,
-    never: Infallible,
-}
-
-#[allow(missing_docs, reason = "no wait is ever found")]
-impl SocketWait {
-    pub fn all() -> Vec<SocketWait> {
-        Vec::new()
-    }
-
-    pub fn of(_: u32) -> Option<SocketWait> {
-        None
-    }
-
-    pub fn is_in_library(&self, _: &str) -> bool {
-        match self.never {}
-    }
-
-    pub fn disconnect(&self) -> bool {
-        match self.never {}
-    }
-}
-
 /// Leaves the writeback to the final fsync.
 pub fn start_writeback(_: &File, _: Range<u64>) -> io::Result<()> {
     Ok(())

@@ -1,0 +1,164 @@
+//! Owns all direct writes to DuckLake's metadata tables. Each method says why DuckLake's SQL cannot
+//! do its work. The tables are those of the DuckLake specification, version 1.0.
+
+use maniac_base::Kind;
+use maniac_host::Session;
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::{Joined, Sql, literal, sql};
+
+/// The author recorded in the mirror's snapshots.
+pub const AUTHOR: &str = "maniac";
+
+/// The only catalog format whose tables the mirror knows.
+const FORMAT: &str = "1.0";
+/// The table of the files that DuckLake's cleanup will delete.
+const SCHEDULE: &str = "ducklake_files_scheduled_for_deletion";
+/// Iceberg's files are scheduled under ids from here up to twice this. DuckLake's ids are smaller.
+const FIRST_ICEBERG_ID: i64 = 1 << 61;
+/// Added to the id under which a moved file's original is scheduled. After deleting a file,
+/// DuckLake removes all scheduled deletions with that id, which could include that of the copy.
+const MOVED_ID_OFFSET: i64 = 1 << 62;
+
+/// A row of `ducklake_snapshot`.
+#[derive(Clone, Copy, Default)]
+pub struct Snapshot {
+    pub id: i64,
+    pub time_us: i64,
+    pub schema_version: i64,
+    pub next_catalog_id: i64,
+    pub next_file_id: i64,
+}
+
+/// Fails unless `format` is the known version of a catalog.
+pub fn check_format(format: Option<&str>) -> Result<()> {
+    if format == Some(FORMAT) {
+        return Ok(());
+    }
+    let message = format!(
+        "the lake's catalog has format {}, and this release of Maniac can write safely only to format {FORMAT}: \
+         upgrade Maniac, or mirror into a lake of that format",
+        format.unwrap_or("unknown")
+    );
+    Err(Error::with_kind(Kind::NewerFormat, message))
+}
+
+/// Writes to a catalog whose format has just been checked.
+pub struct MetadataWriter<'w> {
+    session: &'w Session,
+    catalog: Sql,
+}
+
+impl<'w> MetadataWriter<'w> {
+    /// Checks the format. `catalog` is the qualified name of the schema that has the tables.
+    pub fn open(session: &'w Session, catalog: &Sql) -> Result<MetadataWriter<'w>> {
+        let format = sql!("SELECT value FROM {catalog}.ducklake_metadata WHERE key = 'version' AND scope IS NULL");
+        check_format(session.value(&format)?.as_deref())?;
+        Ok(MetadataWriter { session, catalog: catalog.clone() })
+    }
+
+    /// Deletes the table-wide column statistics of tables. DuckLake creates them only at a table's
+    /// first insert, and prunes files by their own statistics.
+    ///
+    /// DuckLake 1.5.5 applies these bounds to all snapshots, but narrows them in a rewrite (its
+    /// issue 1377), and after a file without bounds. Queries then miss rows or return wrong values.
+    pub fn delete_column_stats(&self, tables: &[i64]) -> Result<()> {
+        let (catalog, tables) = (&self.catalog, tables.iter().joined(", "));
+        self.run(&sql!("DELETE FROM {catalog}.ducklake_table_column_stats WHERE table_id IN ({tables})"))
+    }
+
+    /// Moves tables to the schema whose id the query `schema` returns.
+    ///
+    /// DuckLake 1.5.5 can commit a new table into another schema (its issue 1248, design note 024),
+    /// and has no statement that moves a table.
+    pub fn move_tables(&self, tables: &[i64], schema: &Sql) -> Result<()> {
+        let (catalog, tables) = (&self.catalog, tables.iter().joined(", "));
+        self.run(&sql!(
+            "UPDATE {catalog}.ducklake_table SET schema_id = {schema} WHERE end_snapshot IS NULL AND table_id IN ({tables})"
+        ))
+    }
+
+    /// Gives a data file the path of its `copy`, if it still has `stored_path`, and schedules the
+    /// `original` for deletion. Call it in a transaction.
+    ///
+    /// DuckLake cannot move a file. Adding the copy as a new file would lose its deletions and row
+    /// ids, and earlier snapshots would still need the original.
+    pub fn move_file(&self, id: i64, stored_path: &str, original: &Sql, copy: &Sql) -> Result<()> {
+        let catalog = &self.catalog;
+        let updated = self.session.run(&sql!(
+            "UPDATE {catalog}.ducklake_data_file SET path = {copy}, path_is_relative = false \
+             WHERE data_file_id = {id} AND path = {}",
+            literal(stored_path)
+        ))?;
+        if updated == 0 {
+            return Ok(());
+        }
+        self.run(&sql!("INSERT INTO {catalog}.{SCHEDULE} VALUES ({}, {original}, false, now())", id + MOVED_ID_OFFSET))
+    }
+
+    /// Removes missing data files from the newest snapshot. The caller must replace their table.
+    ///
+    /// DuckLake cannot read the rest of a table, or delete from it, while one file is missing.
+    pub fn abandon_files(&self, files: &[i64]) -> Result<()> {
+        let (catalog, files) = (&self.catalog, files.iter().joined(", "));
+        let newest = sql!("(SELECT max(snapshot_id) FROM {catalog}.ducklake_snapshot)");
+        self.run(&sql!(
+            "UPDATE {catalog}.ducklake_data_file SET end_snapshot = {newest} WHERE data_file_id IN ({files})"
+        ))
+    }
+
+    /// Schedules Iceberg's files for deletion. `files` is a query with the column `path`.
+    ///
+    /// DuckLake's cleanup is the only way to delete a file through DuckDB.
+    pub fn schedule_deletion(&self, files: &Sql) -> Result<()> {
+        let id = sql!("{FIRST_ICEBERG_ID} + (hash(uuid()) % {FIRST_ICEBERG_ID})::BIGINT");
+        self.run(&sql!("INSERT INTO {}.{SCHEDULE} SELECT {id}, path, true, now() FROM ({files})", self.catalog))
+    }
+
+    /// Sets the time of the scheduled deletions that match `condition`.
+    ///
+    /// DuckLake's cleanup cannot be asked to spare a file that an Iceberg snapshot needs.
+    pub fn reschedule_deletions(&self, condition: &Sql, time: &Sql) -> Result<()> {
+        // A catalog in SQLite would take its write lock even for an update of no rows.
+        if self
+            .session
+            .value(&sql!("SELECT path FROM {}.{SCHEDULE} WHERE {condition} LIMIT 1", self.catalog))?
+            .is_none()
+        {
+            return Ok(());
+        }
+        self.run(&sql!("UPDATE {}.{SCHEDULE} SET schedule_start = {time} WHERE {condition}", self.catalog))
+    }
+
+    /// Rewrites the times of scheduled deletions in a SQLite catalog as ISO 8601 in UTC.
+    ///
+    /// DuckLake 1.5.5 compares them with that form as text, and would delete the files of running
+    /// queries (findings/ducklake-sqlite-cleanup-ignores-time.sh).
+    pub fn normalize_deletion_times(&self) -> Result<()> {
+        let is_local = Sql::new("schedule_start NOT LIKE '%T%'");
+        let time = "strftime(make_timestamp(epoch_us(schedule_start::TIMESTAMPTZ)), '%Y-%m-%dT%H:%M:%S.%f+00')";
+        self.reschedule_deletions(&is_local, &Sql::new(time))
+    }
+
+    /// Adds a snapshot that changes nothing. Call it in a transaction.
+    ///
+    /// After a failover the mirror must take one particular id, and skip the ids that processes
+    /// have cached (design note 099). DuckLake chooses all ids itself.
+    pub fn add_snapshot(&self, snapshot: Snapshot, extra_info: &str) -> Result<()> {
+        let (Snapshot { id, schema_version, next_catalog_id, next_file_id, time_us }, catalog) =
+            (snapshot, &self.catalog);
+        self.run(&sql!(
+            "INSERT INTO {catalog}.ducklake_snapshot \
+             VALUES ({id}, make_timestamptz({time_us}), {schema_version}, {next_catalog_id}, {next_file_id})"
+        ))?;
+        // DuckLake needs a list of changes, and no table has the id 0.
+        self.run(&sql!(
+            "INSERT INTO {catalog}.ducklake_snapshot_changes \
+             VALUES ({id}, 'altered_table:0', '{AUTHOR}', 'catalog checked after a failure', {})",
+            literal(extra_info)
+        ))
+    }
+
+    fn run(&self, statement: &Sql) -> Result<()> {
+        self.session.run(statement).map(drop)
+    }
+}

@@ -1,0 +1,46 @@
+//! Every kept snapshot equals SQLite at its version. The cases are in `hosts/lake_snapshots.py`.
+
+use maniac_sql_tests::python::run_cases;
+
+const PROGRAM: &str = "lake_snapshots.py";
+
+#[test]
+fn smoke_random_history_in_duckdb() {
+    run_cases(PROGRAM, &["in_duckdb"]);
+}
+
+#[test]
+fn random_history_in_postgres() {
+    run_cases(PROGRAM, &["in_postgres"]);
+}
+
+#[test]
+fn random_history_with_tiers_in_sqlite() {
+    run_cases(PROGRAM, &["with_tiers"]);
+}
+
+#[test]
+#[ignore = "the test of tiers has this catalog too; `make torture` runs it"]
+fn random_history_in_sqlite() {
+    run_cases(PROGRAM, &["in_sqlite"]);
+}
+
+#[test]
+fn other_implementations_read_the_lake() {
+    run_cases(PROGRAM, &["ducklake_sdk", "ducklake_dataframe"]);
+}
+
+#[test]
+fn several_writers_need_postgres() {
+    run_cases(PROGRAM, &["beside_another_writer", "second_process"]);
+}
+
+#[test]
+fn maintenance_visits_the_tables_that_need_it() {
+    run_cases(PROGRAM, &["failed_step", "idle_tables", "long_list"]);
+}
+
+#[test]
+fn smoke_older_lakes_are_converted_and_newer_ones_refused() {
+    run_cases(PROGRAM, &["earlier_release", "unknown_format"]);
+}
