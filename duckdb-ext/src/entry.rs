@@ -28,7 +28,7 @@ pub unsafe extern "C" fn maniac_init_c_api(
 
 /// The settings of the extension's own connections. The results of mappings and views must not
 /// depend on the user's settings.
-const FIXED_SETTINGS: [&str; 10] = [
+const FIXED_SETTINGS: [&str; 9] = [
     // These two exist only if ICU is loaded.
     "TimeZone = 'UTC'",
     "Calendar = 'gregorian'",
@@ -38,17 +38,20 @@ const FIXED_SETTINGS: [&str; 10] = [
     "scalar_subquery_error_on_multiple_rows = true",
     "integer_division = false",
     "ieee_floating_point_ops = true",
-    // DuckDB 1.5 serializes lambdas in a syntax that it deprecates.
-    "lambda_syntax = 'ENABLE_SINGLE_ARROW'",
     // A view that no longer binds must not abort the mirror's transaction. Before DuckDB 2.0, this
     // is the default and there is no such setting.
     "default_transaction_invalidation_policy = 'SYNTACTIC_ERRORS_DO_NOT_INVALIDATE'",
 ];
 
+/// DuckDB 1.5 serializes lambdas in a syntax that it deprecates. DuckDB 2.0 deprecates the setting.
+const LAMBDA_SETTING: &str = "lambda_syntax = 'ENABLE_SINGLE_ARROW'";
+
 fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()> {
     maniac_logging::init();
+    let version = sessions.first().map_or(Ok(None), |session| session.value("SELECT system.main.version()"))?;
+    let lambdas = version.is_some_and(|version| version.starts_with("v1.")).then_some(LAMBDA_SETTING);
     // This cannot wait for a session's first use, when `lock_configuration` may forbid it.
-    for setting in FIXED_SETTINGS {
+    for setting in FIXED_SETTINGS.into_iter().chain(lambdas) {
         let statement = sql!("SET SESSION {setting}");
         // An unknown setting is tried only once, because DuckDB searches for similar names.
         if let Err(error) = sessions.iter().try_for_each(|session| session.run(&statement).map(drop)) {

@@ -15,7 +15,7 @@ use maniac_disk::threads;
 use parking_lot::Mutex;
 
 use maniac_host::sessions::{MIRROR_LIMIT, Sessions};
-use maniac_host::{CatalogWatches, Context, HandleRegistry, Prepared, Session, WorkersHeld, busy};
+use maniac_host::{Context, HandleRegistry, Prepared, Session, WorkersHeld, busy};
 use maniac_mirror::Mirror;
 use maniac_mirror::tenants::TenantSet;
 use maniac_model::error::{DatabaseCause, Error, Result};
@@ -45,7 +45,6 @@ const KEEP_OPEN: Duration = Duration::from_secs(5);
 /// nor while waiting for a mirror or for DuckDB.
 pub struct Instance {
     pub sessions: Arc<Sessions>,
-    pub catalogs: CatalogWatches,
     mirrors: Mutex<BTreeMap<String, Arc<Mirror>>>,
     /// Keyed by lower-case name, and locked after `mirrors`. The tenants' mirrors are in `mirrors`.
     tenant_sets: Mutex<BTreeMap<String, Arc<TenantSet>>>,
@@ -81,7 +80,6 @@ impl Instance {
             workers: WorkersHeld::default(),
             handles,
             servers: Servers::default(),
-            catalogs: CatalogWatches::default(),
             route_servers: RouteServers::default(),
         });
         let weak = Arc::downgrade(&instance);

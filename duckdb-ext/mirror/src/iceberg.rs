@@ -6,12 +6,11 @@ use std::time::Duration;
 use maniac_base::Version;
 use maniac_iceberg::{Listing, Publication, Publisher, Relation, Rows};
 use maniac_model::error::Result;
-use maniac_sink::{Connection, MaintenanceRequest, MaintenanceStep, Target};
+use maniac_sink::{Connection, Target};
 use maniac_views::stored_view_names;
 
 use crate::apply::applier::{Applier, Generation};
 use crate::bootstrap::predecessor::Definition;
-use crate::maintenance;
 
 /// The longest time for which a superseded snapshot is kept. It holds files that the lake has
 /// compacted, so it is much shorter than the lake's own retention.
@@ -22,8 +21,6 @@ pub struct IcebergExport {
     publisher: Publisher,
     /// The hot tier, if the mirror is a lake tier. It has the materialized views.
     hot: Option<Target>,
-    /// The last generation at which the lake had no inlined rows or deletions.
-    flushed: Option<Generation>,
     attempted: Option<Generation>,
     published: Option<Generation>,
 }
@@ -38,7 +35,7 @@ impl IcebergExport {
     ) -> Result<Option<IcebergExport>> {
         let publisher = if connection.target.lake { Publisher::open(connection, wanted, listing)? } else { None };
         let hot = hot.cloned();
-        Ok(publisher.map(|publisher| IcebergExport { publisher, hot, flushed: None, attempted: None, published: None }))
+        Ok(publisher.map(|publisher| IcebergExport { publisher, hot, attempted: None, published: None }))
     }
 
     /// Returns true if the mirror has changed since the last attempt to publish.
@@ -46,32 +43,21 @@ impl IcebergExport {
         self.attempted != Some(applier.generation())
     }
 
-    /// Records that maintenance has just flushed the lake.
-    pub fn record_flush(&mut self, applier: &Applier) {
-        self.flushed = Some(applier.generation());
-    }
-
     /// Makes the next publication read the views again, which change in the hot tier on their own.
     pub fn invalidate(&mut self) {
         self.published = None;
     }
 
-    /// Flushes if necessary, and publishes. `retention` overrides how long snapshots are kept. The
+    /// Publishes the lake. `retention` overrides how long snapshots are kept. The
     /// mirror's status shows the outcome.
     pub fn publish(&mut self, applier: &mut Applier, retention: Option<Duration>) -> Result<()> {
-        let outcome = self.flush_and_publish(applier, retention);
+        let outcome = self.try_publish(applier, retention);
         self.attempted = Some(applier.generation());
         self.publisher.report(applier.connection(), outcome)
     }
 
-    fn flush_and_publish(&mut self, applier: &mut Applier, retention: Option<Duration>) -> Result<()> {
+    fn try_publish(&mut self, applier: &mut Applier, retention: Option<Duration>) -> Result<()> {
         applier.reconcile()?;
-        // A lake tier inlines nothing, but the mirror may have done so before it had tiers.
-        if self.flushed.is_none_or(|flushed| self.hot.is_none() && flushed != applier.generation()) {
-            let flush = MaintenanceRequest { steps: vec![MaintenanceStep::Flush], dry_run: false, older_than: None };
-            maintenance::run(applier, &flush)?;
-            self.record_flush(applier);
-        }
         let publication = Publication {
             version: applier.version(),
             relations: self.relations(applier)?,
@@ -98,7 +84,13 @@ impl IcebergExport {
             relations.extend(histories.map(|(_, history)| in_lake(history.name, Version(backup.version))));
         }
         let views = stored_view_names(session, hot)?.into_iter();
-        relations.extend(views.map(|name| Relation { name, rows: Rows::Hot(hot.clone()) }));
+        let own = applier.materialized_views();
+        relations.extend(views.map(|name| {
+            match own.iter().any(|view| view.name == name && view.is_live && !view.partition_by.is_empty()) {
+                true => in_lake(name, state.version),
+                false => Relation { name, rows: Rows::Hot(hot.clone()) },
+            }
+        }));
         Ok(relations)
     }
 }

@@ -32,6 +32,7 @@ pub mod tenants;
 pub mod tiers;
 mod time_travel;
 mod verify;
+mod warnings;
 mod worker;
 
 pub use apply::applier::Applier;
@@ -54,6 +55,7 @@ pub use report::{Report, State, report_tables};
 pub use routing::RouteServer;
 pub use tiers::lake_tier::InventoryTrigger;
 pub use time_travel::{PastQuery, PastTable};
-pub use verify::{Verified, verify};
+pub use verify::{Verified, check_tables, verify};
+pub use warnings::Warning;
 pub use worker::scheduler::MAX_POLL_INTERVAL;
 pub use worker::{WorkerPool, start};

@@ -20,6 +20,6 @@ pub fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result<Vec<St
     sink.connection().with_continuity(|continuity| continuity.files().histories = histories.iter().cloned().collect());
     let others = [state.views.tables(), histories, shadows].concat();
     let Some(sink) = sink.maintenance_mut() else { return Ok(Vec::new()) };
-    let outcome = sink.maintain(request, options.maintenance.keep, (&state.tables, &others), state.version);
+    let outcome = sink.maintain(request, options.maintenance, (&state.tables, &others), state.version);
     outcome.inspect_err(|_| _ = applier.connection().with_continuity(Continuity::mark_in_doubt))
 }

@@ -33,6 +33,8 @@ pub fn create(applier: &mut Applier, asked: &ViewRequest<'_>, functions: Arc<Fun
             return Err(Error::input(format!("{schema} has a table {name} already: choose another name for the view")));
         }
         let plan = applier.state().views.plan(applier.connection(), &applier.state().tables, asked)?;
+        let cx = applier.context();
+        cx.source_views.drop_placeholder(cx.sink, cx.state, name);
         applier.change_views(&format!("view {name} made"), name, |cx| {
             cx.state.views.add(&mut *cx.sink, asked, plan.clone())?;
             cx.finish_views(false).map(drop)

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Version;
 use maniac_host::sessions::Sessions;
-use maniac_host::{Activity, Args, CatalogStatus, CatalogWatch};
+use maniac_host::{Activity, Args};
 use maniac_iceberg::{Listing, Status};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Identity, Source};
@@ -64,8 +64,6 @@ pub struct Mirror {
     pub source: Arc<dyn Source>,
     /// Serializes the work of this process's mirrors in one lake. `None` for native tables.
     pub lake_lock: Option<Arc<Mutex<()>>>,
-    /// Watches the catalog of the mirror's lake, if that may be in PostgreSQL.
-    catalog: Option<Arc<CatalogWatch>>,
     /// `None` unless the mirror is tiered.
     pub tier_role: Option<TierRole>,
     /// The arguments with which `maniac_resync` attaches it again.
@@ -75,8 +73,8 @@ pub struct Mirror {
     /// Schedules the worker, if it runs in a pool.
     waker: OnceLock<Box<dyn Fn() + Send + Sync>>,
     pub(crate) listing: Arc<Listing>,
-    /// True if the mirror is in a lake whose catalog can go back at any time.
-    pub(crate) has_catalog_server: OnceLock<bool>,
+    /// Each guard of [`Mirror::watch_for_stalls`] holds a reference.
+    working: Arc<()>,
     inner: Mutex<Inner>,
     changed: Condvar,
 }
@@ -111,7 +109,6 @@ impl Mirror {
         settings: BatchOptions,
         source: Arc<dyn Source>,
         lake_lock: Option<Arc<Mutex<()>>>,
-        catalog: Option<Arc<CatalogWatch>>,
         tier_role: Option<TierRole>,
     ) -> Mirror {
         let Identity { location, .. } = source.identity();
@@ -122,14 +119,13 @@ impl Mirror {
             settings: Mutex::new(settings),
             source,
             lake_lock,
-            catalog,
             tier_role,
             activity: OnceLock::new(),
             arguments: OnceLock::new(),
             waker: OnceLock::new(),
             listing: Arc::default(),
-            has_catalog_server: OnceLock::new(),
-            inner: Mutex::new(Inner { report: Report::new(), ..Inner::default() }),
+            working: Arc::default(),
+            inner: Mutex::default(),
             changed: Condvar::new(),
         }
     }
@@ -161,15 +157,31 @@ impl Mirror {
     pub fn report(&self) -> Report {
         let mut report = self.inner.lock().report.clone();
         self.listing.status().into_iter().for_each(|iceberg| report.include_iceberg(iceberg));
-        if self.target.lake {
-            report.include_catalog(self.catalog_status());
-        }
+        self.stall().into_iter().for_each(|message| report.include_stall(message));
         report
     }
 
-    /// Returns the findings about the catalog of the mirror's lake.
-    pub fn catalog_status(&self) -> CatalogStatus {
-        self.catalog.as_ref().map(|catalog| catalog.status()).unwrap_or_default()
+    /// Describes the worker's statement if it is overdue, and may be waiting for PostgreSQL.
+    fn stall(&self) -> Option<String> {
+        let lake = self.in_lake().map(|lake| &lake.target).filter(|lake| lake.is_in_postgres())?;
+        let time = self.activity.get().filter(|_| Arc::strong_count(&self.working) > 1)?.overdue()?;
+        Some(format!(
+            "a statement on {} has not finished after {} s: check the catalog's locks in pg_stat_activity, any \
+             proxy on the way, and the lake's storage",
+            lake.catalog,
+            time.as_secs()
+        ))
+    }
+
+    /// Declares that the worker runs statements until the result is dropped.
+    pub(crate) fn watch_for_stalls(&self) -> Arc<()> {
+        self.activity.get().inspect(|activity| activity.record_progress());
+        self.working.clone()
+    }
+
+    /// Returns the time for which a commit may wait for its batch, unless that follows its cost.
+    pub fn batch_interval(&self) -> Option<Duration> {
+        self.settings().batch_timeout.or(self.target.batch_interval())
     }
 
     /// Returns what the mirror or its lake tier has published to Iceberg, if it publishes.
@@ -188,10 +200,10 @@ impl Mirror {
         sessions: &Weak<Sessions>,
         work: impl FnOnce() -> Result<T>,
     ) -> Result<ControlFlow<(), T>> {
-        self.catalog.iter().for_each(|catalog| catalog.assign_thread());
         let _lake = self.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
         let Some(sessions) = sessions.upgrade() else { return Ok(ControlFlow::Break(())) };
         let Some(_work) = sessions.work() else { return Ok(ControlFlow::Break(())) };
+        let _watch = self.watch_for_stalls();
         work().map(ControlFlow::Continue)
     }
 
@@ -247,7 +259,12 @@ impl Mirror {
     /// Returns true if the worker may have something to read after `seen`. It opens no file. Other
     /// branches count only while a caller waits, who may have named one of their versions.
     pub(crate) fn has_commits_after(&self, seen: Version) -> bool {
-        self.source.known_heads().is_none_or(|heads| heads.branch > seen || heads.store > seen && self.is_urgent())
+        let timeline = self.inner.lock().report.timeline;
+        self.source.timeline() != timeline
+            || self
+                .source
+                .known_heads()
+                .is_none_or(|heads| heads.branch > seen || heads.store > seen && self.is_urgent())
     }
 
     /// Returns the state for a worker that starts or resumes at the version `complete`.
@@ -313,15 +330,23 @@ impl Mirror {
         self.wake();
     }
 
-    /// Requests a stop, and waits for it. Also stops the lake tier.
-    pub fn stop(&self) {
-        match &self.catalog {
-            Some(catalog) => catalog.without_long_statements(|| self.stop_workers()),
-            None => self.stop_workers(),
+    /// Requests a stop of both tiers, and waits for it until `deadline`.
+    ///
+    /// # Errors
+    /// Returns `Busy` after the deadline. The request remains, and [`Mirror::stop`] completes it.
+    pub fn stop_before(&self, deadline: Instant) -> Result<()> {
+        self.request_stop();
+        let is_running = |inner: &mut Inner| inner.report.state != State::Detached;
+        if !self.changed.wait_while_until(&mut self.inner.lock(), is_running, deadline).timed_out() {
+            return self.tiers().map_or(Ok(()), |(_, lake)| lake.stop_before(deadline));
         }
+        let reason = self.stall().unwrap_or_else(|| "its current statement has not finished".into());
+        let message = format!("mirror {} has not stopped yet, because {reason}. Call maniac_detach again", self.name);
+        Err(Error::with_kind(maniac_base::Kind::Busy, message))
     }
 
-    fn stop_workers(&self) {
+    /// Requests a stop, and waits for it. Also stops the lake tier.
+    pub fn stop(&self) {
         self.request_stop();
         let thread = self.inner.lock().thread.take();
         match thread {
@@ -358,7 +383,7 @@ impl Mirror {
     /// Waits until the worker has compared its state with the catalog of its lake.
     fn confirm_report(&self, deadline: Instant) -> Result<()> {
         let is_attached = !matches!(self.health().state, State::Copying | State::Detached);
-        if self.has_catalog_server.get() != Some(&true) || !is_attached {
+        if !self.target.is_in_postgres() || !is_attached {
             return Ok(());
         }
         let (sender, answer) = mpsc::channel();
@@ -372,9 +397,8 @@ impl Mirror {
             }
             if self.changed.wait_until(&mut inner, deadline).timed_out() {
                 let (name, lake) = (&self.name, &self.target.catalog);
-                let message = format!(
-                    "mirror {name} has not yet checked the catalog of {lake}. Give it longer with timeout := ..."
-                );
+                let advice = self.stall().unwrap_or_else(|| "give it longer with timeout := ...".into());
+                let message = format!("mirror {name} has not yet checked the catalog of {lake}; {advice}");
                 return Err(Error::with_kind(maniac_base::Kind::Busy, message));
             }
         }
@@ -388,14 +412,13 @@ impl Mirror {
     pub fn wait(&self, version: Version, timeout: Duration) -> Result<Report> {
         let deadline = Instant::now() + timeout;
         let retry = |error| if Instant::now() < deadline { self.confirm_report(deadline) } else { Err(error) };
-        self.confirm_report(deadline)
-            .or_else(retry)
-            .map_err(|error| self.catalog.iter().fold(error, |error, catalog| catalog.explain(error)))?;
-        let since = self.expedite(version);
+        self.confirm_report(deadline).or_else(retry)?;
+        let (since, timeline) = (self.expedite(version), self.source.timeline());
+        let is_reached = |report: &Report| report.complete >= version && report.timeline >= timeline;
         let mut inner = self.inner.lock();
         loop {
             let report = &inner.report;
-            if report.complete >= version {
+            if is_reached(report) {
                 return Ok(report.clone());
             }
             let refuse = |why: &str| {
@@ -411,13 +434,10 @@ impl Mirror {
                 State::Error if report.stuck.is_some_and(|stuck| stuck < version) => {}
                 // Wait for the outcome of the next attempt.
                 State::Error if report.may_have_recovered(since) => {}
-                State::Error => {
-                    let reason = self.catalog_status().problem.or_else(|| report.last_error.clone());
-                    return Err(refuse(reason.as_deref().unwrap_or("it failed")));
-                }
+                State::Error => return Err(refuse(report.last_error.as_deref().unwrap_or("it failed"))),
                 _ => {}
             }
-            if self.changed.wait_until(&mut inner, deadline).timed_out() && inner.report.complete < version {
+            if self.changed.wait_until(&mut inner, deadline).timed_out() && !is_reached(&inner.report) {
                 drop(inner);
                 let report = self.report();
                 let reason = report.last_error.as_ref().map_or(String::new(), |error| format!("; last error: {error}"));

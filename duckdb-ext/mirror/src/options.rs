@@ -21,8 +21,6 @@ pub struct MirrorOptions {
     pub on_mismatch: Option<OnMismatch>,
     /// The maintenance schedule and snapshot retention of a lake.
     pub maintenance: MaintenanceChange,
-    /// Whether small batches may bypass DuckLake and write to its catalog.
-    pub direct_writes: Option<bool>,
     /// Whether a mirror in a lake publishes to Iceberg.
     pub iceberg: Option<bool>,
     /// The batch options of the call, with defaults filled in.
@@ -44,8 +42,6 @@ pub struct BatchOptions {
     pub batch_size: usize,
     /// The minimum interval between batches. `None` adapts it to the cost of a batch.
     pub batch_timeout: Option<Duration>,
-    /// The effective value of [`MirrorOptions::direct_writes`].
-    pub direct_writes: bool,
 }
 
 impl BatchOptions {

@@ -39,14 +39,11 @@ impl Pipeline {
     /// A mirror that publishes to Iceberg then does so, and shows a failure in its status.
     ///
     /// # Errors
-    /// The error names the step that failed. Earlier steps remain done.
+    /// The error names the first step that failed. The other steps still run.
     pub fn maintain(&mut self, request: &MaintenanceRequest) -> Result<Vec<StepReport>> {
         let done = maintenance::run(&mut self.applier, request);
         let Some(iceberg) = self.iceberg.as_mut().filter(|_| !request.dry_run) else { return done };
         let has = |step| request.steps.contains(&step);
-        if done.is_ok() && (has(MaintenanceStep::Flush) || has(MaintenanceStep::Rewrite)) {
-            iceberg.record_flush(&self.applier);
-        }
         let retention = request.older_than.filter(|_| has(MaintenanceStep::Expire));
         drop(iceberg.publish(&mut self.applier, retention));
         let mut done = done?;
@@ -58,7 +55,7 @@ impl Pipeline {
         Ok(done)
     }
 
-    /// Flushes the lake and publishes it to Iceberg, if the mirror does that.
+    /// Publishes the lake to Iceberg, if the mirror does that.
     ///
     /// # Errors
     /// The error names the tables that failed. The others have been published.

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use maniac_base::{Kind, Version};
-use maniac_host::CatalogStatus;
 use maniac_model::error::Error;
 use maniac_model::schema::{Lineage, Mappings};
 use maniac_model::source::now_ms;
@@ -19,6 +18,7 @@ use crate::apply::source_views::SourceView;
 use crate::apply::state::AlteredColumn;
 use crate::load::copy::CopyProgress;
 use crate::load::stats::WriteStats;
+use crate::warnings::{self, Warning};
 
 /// The state of a mirror. The variant names are visible in SQL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,6 +67,8 @@ pub struct Report {
     /// The store version up to which all of the branch's commits are applied. Commits on other
     /// branches make it higher than `applied`.
     pub complete: Version,
+    /// The timeline of the source to which these versions belong.
+    pub(crate) timeline: u64,
     /// The commit time of `applied` in ms since 1970, or 0 before the first batch.
     pub applied_time_ms: i64,
     /// Source transactions applied.
@@ -79,6 +81,8 @@ pub struct Report {
     pub widened: u64,
     /// The columns that are widened or renamed, including by earlier attachments.
     pub altered_columns: Vec<AlteredColumn>,
+    /// What the readers of the tables must know, in order of the tables' names.
+    pub warnings: Vec<Warning>,
     /// Increases whenever the mirror's tables or columns may have changed.
     pub(crate) table_changes: u64,
     /// The source's views.
@@ -105,10 +109,8 @@ pub struct Report {
     pub last_error: Option<String>,
     /// The kind of `last_error`.
     pub last_error_kind: Option<Kind>,
-    /// When `last_error` was set, or else when the mirror was attached.
-    last_error_at: Option<Instant>,
-    /// True while the lake's catalog is silent or locked.
-    is_catalog_failing: bool,
+    /// True while the worker waits for an overdue statement.
+    is_stalled: bool,
     /// The number of attempts to advance, including those that found no commits.
     attempts: u64,
     /// The number of the last attempt that failed.
@@ -125,8 +127,6 @@ pub struct Report {
     pub(crate) maintenance_retry_ms: Option<i64>,
     /// True if the last attempt to publish to Iceberg has failed.
     is_iceberg_failing: bool,
-    /// For a lake, says whether batches may bypass DuckLake, or why they may not.
-    pub direct_writes: Option<String>,
     /// The time and the transaction count of each batch within `RATE_WINDOW`.
     recent: VecDeque<(Instant, u64)>,
 }
@@ -134,10 +134,6 @@ pub struct Report {
 const RATE_WINDOW: Duration = Duration::from_secs(10);
 
 impl Report {
-    pub(crate) fn new() -> Report {
-        Report { last_error_at: Some(Instant::now()), ..Report::default() }
-    }
-
     pub(crate) fn begin_attempt(&mut self) {
         self.attempts += 1;
     }
@@ -171,21 +167,11 @@ impl Report {
     pub(crate) fn set_last_error(&mut self, error: &Error) {
         self.last_error = Some(error.to_string());
         self.last_error_kind = Some(error.kind());
-        self.last_error_at = Some(Instant::now());
     }
 
-    /// Adds the findings about the lake's catalog, which a blocked worker cannot report itself.
-    pub(crate) fn include_catalog(&mut self, catalog: CatalogStatus) {
-        /// An error this soon after a disconnect is its consequence, and would hide the cause.
-        const CONSEQUENCE: Duration = Duration::from_secs(1);
-        self.errors += catalog.disconnects;
-        self.is_catalog_failing = catalog.problem.is_some();
-        let disconnect = catalog.last_disconnect.filter(|(at, _)| Some(*at + CONSEQUENCE) > self.last_error_at);
-        if let Some(message) = catalog.problem.or(disconnect.map(|(_, reason)| reason))
-            && !self.has_given_up()
-        {
-            (self.last_error_kind, self.last_error) = (Some(Kind::Unavailable), Some(message));
-        }
+    /// Adds an overdue statement, which the blocked worker cannot report itself.
+    pub(crate) fn include_stall(&mut self, message: String) {
+        (self.is_stalled, self.last_error_kind, self.last_error) = (true, Some(Kind::Busy), Some(message));
     }
 
     /// Adds the errors of publishing. An error that stops the mirror takes precedence.
@@ -217,8 +203,8 @@ impl Report {
         match (self.state, self.maintenance_retry_ms) {
             (State::Streaming | State::CatchingUp, Some(at_ms)) => (State::Error, Some(at_ms)),
             (State::Streaming | State::CatchingUp, None) if self.is_iceberg_failing => (State::Error, None),
-            (State::Copying | State::Streaming | State::CatchingUp, _) if self.is_catalog_failing => {
-                (State::Error, None)
+            (State::Streaming | State::CatchingUp | State::Paused, _) if self.is_stalled => {
+                (State::Error, Some(now_ms()))
             }
             (state, _) => (state, self.retry.map(|retry| retry.at_ms)),
         }
@@ -227,6 +213,25 @@ impl Report {
     /// Returns true if the mirror has stopped at an error that the user must resolve.
     pub fn has_given_up(&self) -> bool {
         self.state == State::Error && self.retry.is_none() && self.stuck.is_none()
+    }
+
+    /// Returns the warnings about one table or about all, if there are any.
+    pub fn warnings_of(&self, table: Option<&str>) -> Option<String> {
+        let warnings = self.warnings.iter().filter(|warning| table.is_none_or(|table| warning.table == table));
+        warnings.map(|warning| warning.message.clone()).reduce(|all, message| all + "; " + &message)
+    }
+
+    /// Checks that all tables receive changes.
+    ///
+    /// # Errors
+    /// Returns `Input` with the name of each stopped table, and the reason.
+    pub fn check_tables(&self) -> Result<(), Error> {
+        match self.stopped.is_empty() {
+            true => Ok(()),
+            false => {
+                Err(Error::input(format!("a table has stopped, and lacks later commits: {}", self.stopped.join("; "))))
+            }
+        }
     }
 
     /// Records a successful maintenance run.
@@ -271,7 +276,9 @@ pub fn report_tables(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
     let (altered, mapper) = (applier.state().altered_columns(), &applier.state().mapper);
     let stopped = mapper.stopped().values().map(|stopped| stopped.reason.clone()).collect();
     let (mappings, lineage) = (mapper.mappings().clone(), Arc::new(mapper.lineage().clone()));
+    let warnings = warnings::collect(applier);
     move |report| {
+        report.warnings = warnings;
         report.table_changes += 1;
         TABLE_CHANGES.fetch_add(1, Ordering::SeqCst);
         (report.altered_columns, report.stopped, report.mappings, report.lineage) =
@@ -289,7 +296,7 @@ mod tests {
             let failures = report.retry.map_or(0, |retry| retry.failures) + 1;
             report.record_failure(&Error::input("it is detached"), Some(Retry { failures, at_ms: 0 }));
         };
-        let mut report = Report::new();
+        let mut report = Report::default();
         for _ in 0..10 {
             report.begin_attempt();
             fail(&mut report);
@@ -313,7 +320,7 @@ mod tests {
 
     #[test]
     fn a_few_failures_are_tolerated() {
-        let mut report = Report::new();
+        let mut report = Report::default();
         for failures in 1..=TOLERATED_FAILURES {
             report.begin_attempt();
             report.record_failure(&Error::input("another client committed first"), Some(Retry { failures, at_ms: 0 }));

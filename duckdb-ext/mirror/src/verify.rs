@@ -62,6 +62,18 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
     Ok(results)
 }
 
+/// Checks that no table has stopped, after restarting those whose rows have been repaired.
+///
+/// # Errors
+/// Fails as [`Report::check_tables`](crate::report::Report::check_tables) does.
+pub fn check_tables(mirror: &Mirror) -> Result<()> {
+    if mirror.report().stopped.is_empty() {
+        return Ok(());
+    }
+    mirror.update(mirror.with_applier(|applier| applier.restart_tables_now().map(|()| report_tables(applier)))?);
+    mirror.report().check_tables()
+}
+
 fn verify_view(applier: &mut Applier, name: String) -> Result<Option<Verified>> {
     applier.reconcile()?;
     if applier.materialized_views().iter().any(|view| view.name == name && !view.is_live) {

@@ -96,8 +96,8 @@ pub enum DatabaseCause {
     CheckpointBlocked,
     /// `lock_configuration` forbids changing a setting.
     ConfigurationLocked,
-    /// A DuckLake catalog has no table for the inlined rows or deletions that were to be read.
-    MissingInlinedTable,
+    /// A commit to a lake failed because another client committed first. It can be repeated at once.
+    SnapshotTaken,
     /// A transaction was rolled back because DuckLake reloaded its schema. It can be repeated at once.
     SchemaReloaded,
     /// A table, schema or other catalog entry does not exist.
@@ -198,7 +198,7 @@ impl Error {
                 (ErrorClass::Io | ErrorClass::OutOfMemory | ErrorClass::Fatal, _)
                 | (_, Some(DatabaseCause::Invalidated)) => Kind::Unavailable,
                 (ErrorClass::Internal, _) => Kind::Internal,
-                (_, Some(DatabaseCause::MissingObject | DatabaseCause::MissingInlinedTable)) => Kind::NotFound,
+                (_, Some(DatabaseCause::MissingObject)) => Kind::NotFound,
                 (ErrorClass::Other, _) => Kind::Input,
             },
         }

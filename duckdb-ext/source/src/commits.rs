@@ -80,8 +80,9 @@ impl Commits for LocalCommits {
             let commit = commit_of(&entry, None, follows).map_err(corrupt_changeset(entry.version))?;
             return Ok(Some(Commit { unreadable: Some(reason), ..commit }));
         }
-        self.gap = None;
-        read(&source, entry, &self.wanted, &mut self.virtual_tables, follows).map(Some)
+        // An entry that replaces pruned ones is not in the log, and so has no size.
+        let spans_gap = self.gap.take().is_some() || entry.bytes == 0;
+        Ok(Some(Commit { spans_gap, ..read(&source, entry, &self.wanted, &mut self.virtual_tables, follows)? }))
     }
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use maniac_base::{BranchId, Kind, PageSource, Version};
+use maniac_base::{BranchId, Kind, PageSource, Presence, SourceKind, Version};
 use maniac_diff::{Readable, Trees, match_tables};
 use maniac_follow::FileFollower;
-use maniac_history::sound_schema_of;
+use maniac_history::{Bookmark, commit_time, named_head, sound_schema_of};
 use maniac_sqlite_format::{Database, FormatError, RecordFields, RowLayout, Schema, Selection, Table, full_payload};
 use maniac_store::{StoreError, VersionRef};
 
@@ -55,7 +55,7 @@ impl Source for LocalSource {
 
     fn head(&self) -> Result<Version> {
         self.check_location()?;
-        Ok(self.store().refs().branch_by_id(self.branch).map_err(of_store)?.head)
+        named_head(&self.store(), self.branch, &self.identity.branch).map_err(|error| self.of_history(error))
     }
 
     fn known_heads(&self) -> Option<Heads> {
@@ -64,13 +64,14 @@ impl Source for LocalSource {
     }
 
     fn catch_up(&self, timeout: Duration) -> Result<()> {
+        self.check_location()?;
         let followed = match &self.follower {
             _ if self.branch != BranchId::MAIN => Ok(()),
             Some(follower) => follower.catch_up(timeout, &mut |_, _| true),
             None => maniac_follow::catch_up(&self.store(), timeout),
         };
         followed.map_err(of_follower)?;
-        if maniac_remote::is_url(&self.identity.location) {
+        if self.identity.kind() == SourceKind::Bucket {
             let polled = Freshness::new(Some(Duration::ZERO)).wait(&self.store(), &self.identity.location);
             polled.map_err(|error| Error::with_kind(error.kind(), error.to_string()))?;
         }
@@ -81,7 +82,7 @@ impl Source for LocalSource {
     fn check_contact(&self) -> Result<()> {
         self.follower.as_ref().map_or(Ok(()), |follower| follower.check()).map_err(of_follower)?;
         let (store, location) = (self.store(), &self.identity.location);
-        match maniac_remote::is_url(location).then(|| maniac_remote::replica_failure(&store)).flatten() {
+        match (self.identity.kind() == SourceKind::Bucket).then(|| maniac_remote::replica_failure(&store)).flatten() {
             Some(failure) => Err(Error::with_kind(
                 Kind::Unavailable,
                 format!("{location} is currently not being replicated: {failure}"),
@@ -93,7 +94,8 @@ impl Source for LocalSource {
     fn wait(&self, after: Version, timeout: Duration, done: &dyn Fn() -> bool) -> Result<Version> {
         self.check_location()?;
         self.store().wait_until(Some(timeout), || self.store().head() > after || done()).map_err(of_store)?;
-        Ok(self.store().head())
+        let head = self.store().head();
+        self.head().map(|_| head)
     }
 
     fn interrupt(&self) {
@@ -289,30 +291,37 @@ impl Source for LocalSource {
 
     fn resolve(&self, reference: &str) -> Result<Version> {
         let reference = VersionRef::parse(reference).map_err(|error| Error::input(error.to_string()))?;
-        self.store().refs().resolve(self.branch, reference).map_err(|error| Error::with_kind(error.kind(), error))
-    }
-
-    fn diverged_at(&self, version: Version, time_ms: i64) -> Option<Version> {
-        let then = self
-            .store()
-            .refs()
-            .resolve(self.branch, VersionRef::Time(time_ms))
-            .ok()
-            .filter(|_| self.time_of(version) != Some(time_ms));
-        then.filter(|then| self.time_of(*then).is_some_and(|time| time < time_ms))
-    }
-
-    fn is_unverifiable(&self, version: Version, time_ms: i64) -> bool {
-        self.time_of(version) != Some(time_ms)
-            && match self.store().refs().resolve(self.branch, VersionRef::Time(time_ms)) {
-                Ok(then) => then < version && self.time_of(then).is_none(),
-                Err(error) => matches!(error, StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }),
+        let resolve = || self.store().refs().resolve(self.branch, reference.clone());
+        match resolve() {
+            Err(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }) => {
+                self.fetch_history().map(|()| resolve())?
             }
+            outcome => outcome,
+        }
+        .map_err(|error| Error::with_kind(error.kind(), error))
     }
 
-    fn branch_name(&self) -> String {
-        let current = self.store().refs().branch_by_id(self.branch);
-        current.map_or_else(|_| self.identity.branch.clone(), |branch| branch.name)
+    fn time_of(&self, version: Version) -> Option<i64> {
+        commit_time(&self.store(), self.branch, version).ok()?
+    }
+
+    fn find_commit(&self, version: Version, time_ms: Option<i64>) -> Result<Presence> {
+        let store = self.store();
+        let bookmark = Bookmark { store: store.id(), branch: self.branch, version, time_ms };
+        bookmark.find_in(&store).map_err(|error| self.of_history(error))
+    }
+
+    fn timeline(&self) -> u64 {
+        self.current_timeline()
+    }
+
+    fn is_cached(&self, version: Version) -> bool {
+        !self.identity.kind().is_remote() || self.store().refs().has_version(self.branch, version).unwrap_or(true)
+    }
+
+    fn fetch_history(&self) -> Result<()> {
+        // The replica of a bucket downloads what it lacks on demand.
+        if self.identity.kind() == SourceKind::Cluster { self.reopen(true) } else { Ok(()) }
     }
 
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)> {

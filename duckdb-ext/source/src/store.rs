@@ -4,13 +4,13 @@ use std::any::Any;
 use std::path::Path;
 use std::sync::Arc;
 
-use maniac_base::{BranchId, Kind, Version};
+use maniac_base::{BranchId, Kind, Presence, SourceKind, SourceName, Version};
 use maniac_cluster::{Location, open_read_replica};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
 use maniac_follow::FileFollower;
 use maniac_history::relations;
-use maniac_history::{HistoryError, Stream};
+use maniac_history::{Bookmark, HistoryError, Stream};
 use maniac_store::{KeyChoice, LogError, Snapshot, Store, StoreError};
 use parking_lot::RwLock;
 
@@ -23,12 +23,20 @@ use maniac_model::sql::literal;
 /// The rows of a relation that describes a store, such as `maniac_log`.
 pub type Rows = Box<dyn Iterator<Item = Result<relations::Row>> + Send>;
 
+/// The store that a source reads. A replica is replaced when it has been removed from the cache.
+struct Opened {
+    stream: Stream,
+    /// See [`Source::timeline`].
+    timeline: u64,
+}
+
 /// A branch of a local store, or of the local replica of a cluster or a bucket.
 #[derive(Clone)]
 pub struct LocalSource {
-    /// A bucket's replica is replaced when the bucket has been uploaded again from scratch.
-    opened: Arc<RwLock<(Arc<Store>, Stream)>>,
-    keyfile: Option<Arc<str>>,
+    opened: Arc<RwLock<Opened>>,
+    pub(super) keyfile: Option<Arc<str>>,
+    /// The absolute path as it was given, if a link in it may later lead to another store.
+    link: Option<Arc<Path>>,
     pub(super) branch: BranchId,
     pub(super) identity: Identity,
     pub(super) records: Arc<Records>,
@@ -43,7 +51,7 @@ impl LocalSource {
     /// # Errors
     /// Fails if the store or the branch does not exist, is unreachable, or cannot be decrypted.
     pub fn open(location: &str, branch: &str, keyfile: Option<&str>) -> Result<LocalSource> {
-        let store = open_store(location, keyfile)?;
+        let store = open_store(location, keyfile, false)?;
         let branch = store.refs().branch(branch).map_err(of_store)?;
         let identity = Identity {
             store: format!("{:032x}", store.id().0),
@@ -53,45 +61,75 @@ impl LocalSource {
             directory: directory_of(location)?,
         };
         let stream = Stream::new(&store, branch.id);
-        let (opened, keyfile) = (Arc::new(RwLock::new((store, stream))), keyfile.map(Arc::from));
-        Ok(LocalSource { opened, keyfile, branch: branch.id, identity, records: Arc::default(), follower: None })
+        let path = identity.directory.and(std::path::absolute(location).ok());
+        let link = path.filter(|path| path != store.path()).map(Arc::from);
+        let (opened, keyfile) = (Arc::new(RwLock::new(Opened { stream, timeline: 0 })), keyfile.map(Arc::from));
+        Ok(LocalSource { opened, keyfile, link, branch: branch.id, identity, records: Arc::default(), follower: None })
     }
 
     /// Returns another branch of the same store.
     pub(super) fn with_branch(self, branch: BranchId, identity: Identity) -> LocalSource {
         let store = self.store();
-        let opened = Arc::new(RwLock::new((store.clone(), Stream::new(&store, branch))));
+        let opened = Arc::new(RwLock::new(Opened { stream: Stream::new(&store, branch), timeline: 0 }));
         LocalSource { opened, branch, identity, records: Arc::default(), ..self }
     }
 
     pub(super) fn store(&self) -> Arc<Store> {
-        self.opened.read().0.clone()
+        self.opened.read().stream.source().0.clone()
     }
 
     pub(super) fn stream(&self) -> Stream {
-        self.opened.read().1.clone()
+        self.opened.read().stream.clone()
+    }
+
+    /// Returns true if the location still leads to the store that is open.
+    pub(super) fn is_in_place(&self) -> bool {
+        let (store, identity) = (self.store(), |path: &Path| Os.stat(path).ok().map(|directory| directory.identity));
+        store.is_in_place() && self.link.as_ref().is_none_or(|link| identity(link) == identity(store.path()))
     }
 
     /// Fails if the store was moved, deleted or replaced, because new commits would go unnoticed.
     pub(super) fn check_location(&self) -> Result<()> {
-        let (store, location) = (self.store(), &self.identity.location);
-        if store.is_in_place() {
+        let store = self.store();
+        if self.is_in_place() {
             return Ok(());
         }
-        let again = maniac_remote::is_url(location).then(|| open_store(location, self.keyfile.as_deref()));
-        if let Some(again) = again.transpose()?.filter(|again| again.id() == store.id()) {
-            tracing::info!(store = self.identity.store, "reopened a bucket that was uploaded again");
-            *self.opened.write() = (again.clone(), Stream::new(&again, self.branch));
-            return Ok(());
+        if self.identity.kind().is_remote() {
+            return self.reopen(false);
         }
         Err(Error::with_kind(
             Kind::NotFound,
             format!(
                 "{} was deleted, moved or replaced after it was opened: put it back, or call maniac_resync to mirror \
              the store that is there now",
-                store.path().display()
+                self.link.as_deref().unwrap_or(store.path()).display()
             ),
         ))
+    }
+
+    /// Switches to a new replica, unless that lacks the head of the old one.
+    pub(super) fn reopen(&self, with_history: bool) -> Result<()> {
+        let (store, location) = (self.store(), &self.identity.location);
+        let bookmark = Bookmark::at_head(&store, self.branch).map_err(|error| self.of_history(error))?;
+        let again = open_store(location, self.keyfile.as_deref(), with_history)?;
+        let presence = bookmark.find_in(&again).map_err(|error| self.of_history(error))?;
+        if let Presence::Absent { .. } = presence {
+            return Err(replaced(location));
+        }
+        let mut opened = self.opened.write();
+        if Arc::ptr_eq(opened.stream.source().0, &store) && !Arc::ptr_eq(&again, &store) {
+            tracing::info!(store = self.identity.store, ?presence, "switched to a new replica");
+            opened.stream = Stream::new(&again, self.branch);
+            // The name of a cluster's replica has the cluster's id, so both have one history.
+            let is_same_cluster =
+                self.identity.kind() == SourceKind::Cluster && store.path().file_prefix() == again.path().file_prefix();
+            opened.timeline += u64::from(presence == Presence::Unknown && !is_same_cluster);
+        }
+        Ok(())
+    }
+
+    pub(super) fn current_timeline(&self) -> u64 {
+        self.opened.read().timeline
     }
 
     /// Returns the rows that `read` produces for this branch.
@@ -102,6 +140,7 @@ impl LocalSource {
         self,
         read: impl FnOnce(&Arc<Store>, BranchId) -> std::result::Result<relations::Rows, HistoryError>,
     ) -> Result<Rows> {
+        self.fetch_history()?;
         let rows = read(&self.store(), self.branch).map_err(|error| self.of_history(error))?;
         Ok(Box::new(rows.map(move |row| row.map_err(|error| self.of_history(error)))))
     }
@@ -113,6 +152,11 @@ impl LocalSource {
     pub(super) fn of_history(&self, error: HistoryError) -> Error {
         match error {
             HistoryError::Store(error) => of_store(error),
+            HistoryError::Renamed { ref was, ref now } => Error::not_found(format!(
+                "{error}: call maniac_resync to mirror the branch that is named {was} now, or detach the mirror and \
+                 attach it with branch := {}",
+                literal(now)
+            )),
             HistoryError::Schema { version, source } => self.unreadable(version, source.kind(), &source),
             error => Error::with_kind(error.kind(), error),
         }
@@ -139,7 +183,7 @@ pub type StoreRelation = fn(&Arc<Store>) -> std::result::Result<relations::Rows,
 /// # Errors
 /// Fails if the store cannot be opened or read.
 pub fn relation(location: &str, keyfile: Option<&str>, read: StoreRelation) -> Result<Rows> {
-    let rows = read(&open_store(location, keyfile)?).map_err(with_its_kind)?;
+    let rows = read(&open_store(location, keyfile, false)?).map_err(with_its_kind)?;
     Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
 }
 
@@ -148,7 +192,7 @@ pub fn relation(location: &str, keyfile: Option<&str>, read: StoreRelation) -> R
 /// # Errors
 /// Fails if the store cannot be opened or read.
 pub fn follower(location: &str, keyfile: Option<&str>) -> Result<Rows> {
-    let rows = maniac_follow::follower(&open_store(location, keyfile)?).map_err(of_follower)?;
+    let rows = maniac_follow::follower(&open_store(location, keyfile, false)?).map_err(of_follower)?;
     Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
 }
 
@@ -157,7 +201,7 @@ pub fn follower(location: &str, keyfile: Option<&str>) -> Result<Rows> {
 /// # Errors
 /// Fails if `location` is not a local store, or if its key is missing.
 pub fn fsck(location: &str, keyfile: Option<&str>) -> Result<Rows> {
-    if is_remote(location)? {
+    if SourceKind::of(location).is_remote() {
         return Err(Error::input(
             "maniac_fsck checks the directory of a store on this machine, and neither a cluster nor a bucket: run it on a \
              node's machine, or on what maniac_restore has made",
@@ -172,43 +216,46 @@ pub fn fsck(location: &str, keyfile: Option<&str>) -> Result<Rows> {
 /// Returns the requested branch, or else the one in a cluster's URL, or else `main`.
 ///
 /// # Errors
-/// Fails if `location` is a malformed cluster URL.
+/// Fails if `location` cannot name a source.
 pub fn branch_of(location: &str, asked: Option<String>) -> Result<String> {
-    let named = Location::parse(location).map_err(not_opened)?.and_then(|cluster| cluster.branch);
-    Ok(asked.or(named).unwrap_or_else(|| "main".to_owned()))
+    Ok(SourceName::parse(location).map_err(Error::input)?.branch_or(asked.as_deref()))
 }
 
 /// Returns the store's name: `shop` for `data/shop.maniac`. A cluster has no name.
 pub fn store_name(location: &str) -> Option<&str> {
-    if location.contains("://") && !maniac_remote::is_url(location) {
-        return None;
-    }
-    let path = location.split_once("?cache_dir=").map_or(location, |(url, _)| url);
-    let last = path.trim_end_matches('/').rsplit('/').next()?;
+    let last = SourceName::parse(location).ok()?.file_name()?;
     Some(last.rsplit_once('.').map(|(stem, _)| stem).filter(|stem| !stem.is_empty()).unwrap_or(last))
 }
 
-fn open_store(location: &str, keyfile: Option<&str>) -> Result<Arc<Store>> {
+pub(super) fn replaced(location: &str) -> Error {
+    let advice = "put it back, or call maniac_resync to mirror the store that is there now";
+    Error::not_found(format!("{location} was replaced or restored from a backup: {advice}"))
+}
+
+fn open_store(location: &str, keyfile: Option<&str>, with_history: bool) -> Result<Arc<Store>> {
     let key = KeyChoice::of_parameter(keyfile);
     if let Some(cluster) = Location::parse(location).map_err(not_opened)? {
-        return open_read_replica(&cluster, &key).map_err(not_opened);
+        return open_read_replica(&cluster, &key, with_history).map_err(not_opened);
     }
-    if maniac_remote::is_url(location) {
-        return maniac_remote::replica(location, &key).map_err(|error| Error::with_kind(error.kind(), error));
+    if SourceKind::of(location) == SourceKind::Bucket {
+        let replica = maniac_remote::replica(location, &key).map_err(|error| Error::with_kind(error.kind(), error))?;
+        maniac_remote::use_archive(&replica);
+        return Ok(replica);
     }
     let store = Store::open_with(Path::new(location), maniac_remote::open_options(), &key).map_err(not_opened)?;
+    if store.is_replica() && store.log().replica().is_joining() {
+        return Err(Error::with_kind(
+            Kind::Unavailable,
+            format!("{location} is still joining its cluster: see `maniac status`"),
+        ));
+    }
     store.cluster_node().check_confirmed().map_err(not_opened)?;
     store.cluster_node().wait_for_pending().map_err(not_opened)?;
     Ok(store)
 }
 
-/// Returns true for the location of a bucket or a cluster.
-fn is_remote(location: &str) -> Result<bool> {
-    Ok(maniac_remote::is_url(location) || Location::parse(location).map_err(not_opened)?.is_some())
-}
-
 fn directory_of(location: &str) -> Result<Option<(u64, u64)>> {
-    if is_remote(location)? {
+    if SourceKind::of(location).is_remote() {
         return Ok(None);
     }
     let directory = Os.stat(Path::new(location)).map_err(|error| Error::with_kind(Kind::Unavailable, error))?;

@@ -73,6 +73,11 @@ pub fn source_table(table: &Table) -> SourceTable {
             },
         });
     }
+    // Core Data begins each table of an entity with these columns.
+    if columns.iter().take(3).map(|column| &column.name).eq(["Z_PK", "Z_ENT", "Z_OPT"]) {
+        let times = columns.iter_mut().filter(|column| column.declared == "TIMESTAMP");
+        times.for_each(|column| column.declared = ColumnType::CORE_DATA_TIME.into());
+    }
     for index in &key {
         // DuckDB cannot index a list.
         if matches!(ColumnType::of_declared(&columns[*index].declared), ColumnType::Vector(_)) {

@@ -43,11 +43,12 @@ pub static ATTACH: Function<Instance> = Function {
         Parameter::Named("on_mismatch", Kind::Text),
         Parameter::Named("maintenance_interval", Kind::Duration),
         Parameter::Named("snapshot_retention", Kind::Duration),
-        Parameter::Named("direct_writes", Kind::Boolean),
+        Parameter::Named("thin_after", Kind::Duration),
         Parameter::Named("iceberg", Kind::Boolean),
         Parameter::Named("routing", Kind::Boolean),
         Parameter::Named("config", Kind::Text),
         Parameter::Named("resync", Kind::Boolean),
+        Parameter::Named("tiered", Kind::Boolean),
         Parameter::Named("hot_for", Kind::Duration),
         Parameter::Named("cold_after", Kind::Duration),
         Parameter::Named("cold_path", Kind::Text),
@@ -60,7 +61,12 @@ pub static ATTACH: Function<Instance> = Function {
         Parameter::Named("temperature_rows", Kind::Integer),
         Parameter::Named("temperature_weights", Kind::Any),
     ],
-    columns: &[("table_name", Kind::Text), ("rows", Kind::Integer), ("version", Kind::Integer)],
+    columns: &[
+        ("table_name", Kind::Text),
+        ("rows", Kind::Integer),
+        ("version", Kind::Integer),
+        ("warnings", Kind::Text),
+    ],
     is_long: |_, _| true,
     start: attach,
 };
@@ -85,6 +91,8 @@ pub static RESYNC: Function<Instance> = Function {
 
 const DEFAULT_BRANCH: &str = "main";
 const DEFAULT_BATCH_SIZE: i64 = 1000;
+/// A batch in a lake costs much, however small it is, so its interval should end it.
+const DEFAULT_LAKE_BATCH_SIZE: i64 = 100_000;
 
 fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     attach_with(instance, args, None)
@@ -108,7 +116,6 @@ pub fn attach_with(
     let args = &given;
     let (given, keyfile) = (args.text_at(0, "the store to mirror")?, args.text("keyfile"));
     access::check_store(instance, &given, keyfile.as_deref())?;
-    let settings = settings_of(args)?;
     let selection = Selection { tables: args.texts("tables"), exclude: args.texts("exclude_tables") };
     let on_mismatch = on_mismatch(args)?;
     let branch = maniac_source::branch_of(&given, args.text("branch"))?;
@@ -124,23 +131,18 @@ pub fn attach_with(
         return Err(Error::input(format!("{location} gives no name for the mirror: choose one with schema := '...'")));
     }
     let mut session = instance.sessions.lease()?;
+    if session.instance_references().is_none() && instance.select_mirrors(None)?.is_empty() {
+        tracing::error!("keep a connection open: in this build of DuckDB, mirrors end when the last one closes");
+    }
     // Another process may change the catalog of a lake at any time.
     session.set_catalog_cache(tenant.filter(|(shared, _)| !shared.target.lake).map(|(_, cache)| cache.clone()));
-    let unresolved = match args.text("lake").or_else(|| args.text("database")) {
-        Some(lake) => instance.catalogs.watch_unresolved(&instance.sessions, &session, &lake)?,
-        None => None,
-    };
-    let explain = |error| unresolved.iter().fold(error, |error, catalog| catalog.explain(error));
-    let (target, link) = resolve_target(&session, args, &schema).map_err(explain)?;
-    let lake = link.as_ref().map_or(&target, |link| &link.lake);
-    let catalog = match &lake.location {
-        Some(location) => instance.catalogs.watch(&instance.sessions, &session, &lake.catalog, &location.catalog)?,
-        None => None,
-    };
+    let (target, link) = resolve_target(&session, args, &schema)?;
+    let settings = settings_of(args, target.lake)?;
     shared.map_or(Ok(()), |shared| shared.check_target(&target))?;
     let maintenance = MaintenanceChange {
         every: args.seconds("maintenance_interval", Duration::ZERO)?,
         keep: args.seconds("snapshot_retention", Duration::ZERO)?,
+        thin_after: args.seconds("thin_after", Duration::ZERO)?,
     };
     check_lake_options(args, target.lake || link.is_some())?;
     if let Some(configured) = &mut configured {
@@ -156,13 +158,11 @@ pub fn attach_with(
         }
     }
     let over = args.text("base_mirror").map(|over| fork_of(instance, over, &identity, &target));
-    let direct_writes = args.boolean("direct_writes");
     let resync = args.flag("resync");
     let mut options = MirrorOptions {
         selection,
         on_mismatch,
         maintenance,
-        direct_writes,
         iceberg: args.boolean("iceberg"),
         batching: settings,
         config,
@@ -178,7 +178,7 @@ pub fn attach_with(
     }
     let new = |target: &Target, settings, source, tier_role| {
         let lake_lock = target.lake.then(|| instance.sessions.lake(&target.catalog));
-        Arc::new(Mirror::new(schema.clone(), target.clone(), settings, source, lake_lock, catalog.clone(), tier_role))
+        Arc::new(Mirror::new(schema.clone(), target.clone(), settings, source, lake_lock, tier_role))
     };
     let tier_role = link.map(|link| -> Result<TierRole> {
         let lake = new(&link.lake, lake_tier::SETTINGS, open()?, Some(TierRole::Lake(link.clone())));
@@ -193,7 +193,6 @@ pub fn attach_with(
     let mut lake = mirror.tiers().map(|(link, lake)| (link, LakeTier::new(lake)));
     let attached = lake.as_mut().map_or(Ok(()), |(link, lake)| lake.attach(instance, link, &mut options, &progress));
     let attached = attached.and_then(|()| maniac_mirror::attach(session, &mirror, options, &progress));
-    let attached = attached.map_err(explain);
     let (pipeline, attached) = match &configured {
         Some(configured) => attached.map_err(|error| configured.locate(error))?,
         None => attached?,
@@ -202,11 +201,13 @@ pub fn attach_with(
     if configured.is_none() {
         // The stored configuration supplies the options that the call omits.
         let stored = pipeline.applier.config();
-        mirror.set_settings(settings_of(&args.or(stored.reattach_parameters().map_err(stored_config_error)?))?);
+        mirror.set_settings(settings_of(
+            &args.or(stored.ingestion.parameters().map_err(stored_config_error)?),
+            target.lake,
+        )?);
         limits::lower(&instance.sessions.lease()?, &stored.duckdb).map_err(stored_config_error)?;
     }
     let version = pipeline.applier.version();
-    let rows = rows(attached.clone(), version);
     mirror.update(|report| {
         report.widened = attached.iter().map(|table| table.copied.widened).sum();
         report.rounded = attached.iter().map(|table| table.copied.rounded).sum();
@@ -232,15 +233,16 @@ pub fn attach_with(
     }
     mirror.back_up();
     iceberg::publish_first(&mirror);
-    Ok(rows)
+    Ok(rows(&mirror, attached, version))
 }
 
 /// Fails if options for a lake are given without one.
 pub fn check_lake_options(args: &Args, has_lake: bool) -> Result<()> {
-    let has_schedule = ["maintenance_interval", "snapshot_retention"].iter().any(|name| args.text(name).is_some());
-    if !has_lake && (has_schedule || args.boolean("direct_writes").is_some()) {
+    let has_schedule =
+        ["maintenance_interval", "snapshot_retention", "thin_after"].iter().any(|name| args.text(name).is_some());
+    if !has_lake && has_schedule {
         return Err(Error::input(
-            "maintenance_interval, snapshot_retention and direct_writes are for mirrors in a DuckLake: give lake := '...' too",
+            "maintenance_interval, snapshot_retention and thin_after are for mirrors in a DuckLake: give lake := '...' too",
         ));
     }
     if !has_lake && args.flag("iceberg") {
@@ -267,7 +269,7 @@ fn follow_if_plain(instance: &Instance, given: &str, args: &Args) -> Result<(Str
 /// Returns the catalog and schema of the mirror, and for a tiered mirror the link to its lake.
 fn resolve_target(session: &Session, args: &Args, schema: &str) -> Result<(Target, Option<Arc<TierLink>>)> {
     let (lake, database) = (args.text("lake"), args.text("database"));
-    let Some(rules) = tier_rules::rules(args)? else {
+    let Some(rules) = tier_rules::rules(&tier_rules::with_defaults(session, args)?)? else {
         return Ok((Target::find(session, lake.as_deref(), database.as_deref(), schema)?, None));
     };
     let lake = Target::find(session, lake.as_deref(), None, schema)?;
@@ -303,8 +305,9 @@ impl Drop for NameReservation<'_> {
     }
 }
 
-pub fn settings_of(args: &Args) -> Result<BatchOptions> {
-    let batch_size = match args.integer("batch_size").unwrap_or(DEFAULT_BATCH_SIZE) {
+pub fn settings_of(args: &Args, is_lake: bool) -> Result<BatchOptions> {
+    let default_size = if is_lake { DEFAULT_LAKE_BATCH_SIZE } else { DEFAULT_BATCH_SIZE };
+    let batch_size = match args.integer("batch_size").unwrap_or(default_size) {
         size @ 1.. => size as usize,
         size => return Err(Error::input(format!("batch_size := {size} is too small: give 1 or more"))),
     };
@@ -316,7 +319,7 @@ pub fn settings_of(args: &Args) -> Result<BatchOptions> {
             return Err(Error::input(format!("mode := '{other}' is not known: give 'micro_batch' or 'streaming'")));
         }
     };
-    Ok(BatchOptions { batch_size, batch_timeout, direct_writes: args.boolean("direct_writes").unwrap_or(true) })
+    Ok(BatchOptions { batch_size, batch_timeout })
 }
 
 pub fn on_mismatch(args: &Args) -> Result<Option<OnMismatch>> {

@@ -42,7 +42,7 @@ pub static ATTACH_ALL: Function<Instance> = Function {
         Parameter::Named("on_mismatch", Kind::Text),
         Parameter::Named("maintenance_interval", Kind::Duration),
         Parameter::Named("snapshot_retention", Kind::Duration),
-        Parameter::Named("direct_writes", Kind::Boolean),
+        Parameter::Named("thin_after", Kind::Duration),
         Parameter::Named("config", Kind::Text),
         Parameter::Named("tenant_config", Kind::Text),
     ],
@@ -58,7 +58,7 @@ const PLACEHOLDER: &str = "{tenant}";
 fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let threads = check_options(instance, args)?;
     let listing = listing_of(instance, args)?;
-    let name = args.text("schema").or(listing.default_name().map(str::to_owned)).filter(|name| !name.is_empty());
+    let name = args.text("schema").or(listing.default_name()).filter(|name| !name.is_empty());
     let unnamed = || Error::input(format!("{} gives no name: choose one with schema := '...'", listing.location()));
     let (name, arguments) = (name.ok_or_else(unnamed)?, format!("{} {}", listing.location(), args.describe()));
     if let Some(set) = instance.tenant_set(&name).filter(|set| set.arguments == arguments) {
@@ -101,7 +101,7 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 
 /// Rejects the options that would fail for every tenant. Returns the number of threads.
 fn check_options(instance: &Instance, args: &Args) -> Result<usize> {
-    attach::settings_of(args)?;
+    attach::settings_of(args, false)?;
     attach::on_mismatch(args)?;
     if let Some(config) = args.text("config") {
         Some(&config).filter(|given| Document::is_path(given)).map_or(Ok(()), |path| access::check(instance, path))?;
@@ -165,7 +165,10 @@ impl Host {
 }
 
 impl TenantHost for Host {
-    fn list(&self) -> Result<Vec<TenantAddress>> {
+    fn list(&self, is_linearizable: bool) -> Result<Vec<TenantAddress>> {
+        if is_linearizable {
+            self.listing.catch_up()?;
+        }
         self.listing.list()
     }
 

@@ -1,9 +1,11 @@
 //! `_maniac_command_socket`, through which the `maniac` command controls a DuckDB of its own.
 //!
-//! A connection carries one request, which is a line of JSON. The reply is a line for each row, and
-//! then an object with `result` or `error`. Closing the connection cancels the request. The sockets
-//! last as long as the process. See docs/design/114-served-mirrors.md.
+//! A connection carries one request, which is a line of JSON. The reply is any number of chunks,
+//! each after a line with its length, and then a line with `result` or `error`. Closing the
+//! connection cancels the request. The sockets last as long as the process. See
+//! docs/design/114-served-mirrors.md.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::net::Shutdown;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,16 +18,18 @@ use maniac_disk::os::{LocalListener, LocalStream};
 use maniac_disk::threads;
 use maniac_host::sessions::Lease;
 use maniac_host::{Activity, Field, Function, Parameter, Session, busy, is_out_of_memory};
+use maniac_mirror::Mirror;
 use maniac_model::error::{Error, Result};
-use maniac_model::sql::{Sql, ident, literal, sql};
+use maniac_model::sql::{Sql, ident, sql};
 use maniac_monitor::Observer;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::monitor::InstanceObserver;
-use super::{access, tenants};
+use super::{access, query_output, tenants};
 use crate::instance::Instance;
 
+const CHUNK_BYTES: usize = 256 << 10;
 const IO_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The pool must keep connections for the mirror.
@@ -75,19 +79,19 @@ impl Server {
 
     fn respond(self: &Arc<Self>, stream: &LocalStream) -> io::Result<()> {
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
-        let (mut line, mut out) = (String::new(), BufWriter::new(stream));
+        let (mut line, mut out) = (String::new(), stream);
         BufReader::new(stream).read_line(&mut line)?;
         let request = serde_json::from_str(&line)?;
-        let outcome = threads::catch(|| self.answer(&request, &mut out));
+        let outcome = threads::catch(|| self.answer(&request, stream));
         let last = match outcome.unwrap_or_else(|panic| Err(Error::with_kind(Kind::Internal, panic))) {
             Ok(result) => json!({"result": result}),
             Err(error) => json!({"error": error.kind().label(without_statement(&error))}),
         };
-        writeln!(out, "{last}").and_then(|()| out.flush()).and(stream.shutdown(Shutdown::Both))
+        out.write_all(format!("{last}\n").as_bytes()).and(stream.shutdown(Shutdown::Both))
     }
 
-    fn answer(self: &Arc<Self>, request: &Value, out: &mut BufWriter<&LocalStream>) -> Result<Value> {
-        let (text, stream) = (|name: &str| request[name].as_str().unwrap_or_default(), *out.get_ref());
+    fn answer(self: &Arc<Self>, request: &Value, stream: &LocalStream) -> Result<Value> {
+        let text = |name: &str| request[name].as_str().unwrap_or_default();
         let (_busy, instance) =
             busy().zip(self.instance.upgrade()).ok_or_else(|| Error::source("DuckDB is exiting"))?;
         Ok(match text("action") {
@@ -113,39 +117,78 @@ impl Server {
                 cancellable(&mut session, stream, |session| session.run(&Sql::unchecked(text("sql"))))?.into()
             }
             "value" => instance.sessions.lease()?.value(&Sql::unchecked(text("sql")))?.into(),
-            "query" => {
-                let columns = match self.queries.fetch_add(1, Ordering::AcqRel) {
-                    0..MAX_CONCURRENT_QUERIES => query(&instance, text("mirror"), text("sql"), out).map(Some),
+            "select" => {
+                let warnings = match self.queries.fetch_add(1, Ordering::AcqRel) {
+                    0..MAX_CONCURRENT_QUERIES => {
+                        query(&instance, text("mirror"), text("sql"), text("format"), stream).map(Some)
+                    }
                     _ => Ok(None),
                 };
                 self.queries.fetch_sub(1, Ordering::AcqRel);
-                columns?.into()
+                warnings?.into()
             }
             action => return Err(Error::input(format!("the mirror does not know '{action}': restart its service"))),
         })
     }
 }
 
-/// Runs one SELECT in the mirror's schema, writes its rows, and returns the names of its columns.
-/// The result is complete before the first write, so a slow reader keeps no transaction open.
-fn query(instance: &Instance, name: &str, text: &str, out: &mut BufWriter<&LocalStream>) -> Result<Vec<String>> {
-    let (mut session, stream) = (instance.sessions.lease()?, *out.get_ref());
+/// Runs one SELECT in the mirror's schema, writes its result, and returns the warnings for it.
+fn query(instance: &Instance, name: &str, text: &str, format: &str, stream: &LocalStream) -> Result<Vec<String>> {
+    let (may_open_files, mut session) = (access::is_unrestricted(instance)?, instance.sessions.lease()?);
     let enter = |catalog: &str| session.run(&sql!("USE {}.{}", ident(catalog), ident(name)));
     match instance.tenant_set(name) {
         // A set has a schema only if it combines its tenants.
         Some(set) => drop(tenants::mirrors(&set).first().map(|tenant| enter(&tenant.target.catalog))),
         None => drop(enter(&instance.mirror(name)?.target.catalog)?),
     }
-    let statement = sql!("SELECT COLUMNS(*)::VARCHAR, typeof(COLUMNS(*)) FROM query({})", literal(text));
-    let columns = cancellable(&mut session, stream, |session| {
-        session.for_each_row(&statement, &mut |mut values| {
-            let types = values.split_off(values.len() / 2);
-            let cells = values.into_iter().zip(types).map(|(text, type_name)| Some(to_json(text?, &type_name?)));
-            writeln!(out, "{}", cells.collect::<Value>()).map_err(Error::source)
-        })
+    let mut out = BufWriter::with_capacity(CHUNK_BYTES, Chunks(stream));
+    let written = cancellable(&mut session, stream, |session| {
+        query_output::write(session, text, format, may_open_files, &mut out)
     });
     session.run("RESET search_path")?;
-    columns.map(|columns| columns[..columns.len() / 2].to_vec())
+    written.and_then(|()| out.flush().map_err(Error::source))?;
+    // The process runs only this mirror, or its tenants.
+    Ok(instance
+        .mirrors()
+        .iter()
+        .flat_map(|mirror| warnings(mirror, text))
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect())
+}
+
+/// Returns the warnings about the tables whose names occur in a query, or all if a view's does.
+fn warnings(mirror: &Mirror, query: &str) -> Vec<String> {
+    let words = |text: &str| {
+        let words =
+            text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').filter(|word| !word.is_empty());
+        words.map(str::to_lowercase).collect::<BTreeSet<_>>()
+    };
+    let (report, query) = (mirror.report(), words(query));
+    let is_named = |name: &String| words(name).is_subset(&query);
+    let mut views =
+        report.views.iter().map(|view| &view.name).chain(report.maintained_views.iter().map(|view| &view.name));
+    let names_view = views.any(is_named);
+    report
+        .warnings
+        .into_iter()
+        .filter(|warning| names_view || is_named(&warning.subject))
+        .map(|warning| warning.message)
+        .collect()
+}
+
+/// Sends each write as a chunk.
+struct Chunks<'a>(&'a LocalStream);
+
+impl Write for Chunks<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write_all(format!("{}\n", bytes.len()).as_bytes())?;
+        self.0.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Runs `work`, and interrupts its statement when the command closes the connection.
@@ -164,21 +207,6 @@ fn cancellable<T>(session: &mut Lease, stream: &LocalStream, work: impl FnOnce(&
     // The thread must not interrupt the next user of the session.
     session.set_activity(Arc::default());
     outcome
-}
-
-/// Returns a number or a boolean if that represents the value exactly, and otherwise the text.
-fn to_json(text: String, type_name: &str) -> Value {
-    let real = || text.parse().ok().and_then(serde_json::Number::from_f64).map(Value::Number);
-    let integer = || text.parse::<i64>().ok().map(Value::from);
-    let is_short = || text.trim_matches(['-', '0', '.']).replace('.', "").len() <= f64::DIGITS as usize;
-    let exact = match type_name {
-        "BOOLEAN" => Some((text == "true").into()),
-        "FLOAT" | "DOUBLE" => real(),
-        name if name.ends_with("INT") || name.ends_with("INTEGER") => integer(),
-        name if name.starts_with("DECIMAL") => integer().or_else(|| real().filter(|_| is_short())),
-        _ => None,
-    };
-    exact.unwrap_or(Value::String(text))
 }
 
 /// DuckDB's message quotes the statement, which may contain a secret.

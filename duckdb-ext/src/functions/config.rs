@@ -43,8 +43,7 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             current_duration(config.maintenance.maintenance_interval.take(), maintenance.every);
         config.maintenance.snapshot_retention =
             current_duration(config.maintenance.snapshot_retention.take(), maintenance.keep);
-        let direct_writes = current(config.maintenance.direct_writes.take(), mirror.settings().direct_writes);
-        config.maintenance.direct_writes = direct_writes.filter(|_| mirror.tiers().is_none());
+        config.maintenance.thin_after = current_duration(config.maintenance.thin_after.take(), maintenance.thin_after);
         config.maintenance.iceberg = mirror.iceberg().and_then(|_| current(config.maintenance.iceberg.take(), true));
     }
     let views = mirror.report().maintained_views.into_iter().map(|view| {
@@ -52,7 +51,10 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             0 => "always".to_string(),
             seconds => format!("{seconds} seconds"),
         });
-        (view.name, ViewConfig { query: view.sql, refresh, deferred: view.is_deferred })
+        (
+            view.name,
+            ViewConfig { query: view.sql, refresh, deferred: view.is_deferred, partition_by: view.partition_by },
+        )
     });
     config.views = Pairs(views.collect());
     Ok(Box::new(std::iter::once(Ok(vec![Field::text(config.to_text().trim_end())]))))
@@ -60,7 +62,7 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 
 fn fill_mirror_section(config: &mut Config, mirror: &Mirror) {
     let section = &mut config.mirror;
-    section.branch = current(section.branch.take(), mirror.source.branch_name());
+    section.branch = current(section.branch.take(), mirror.source.identity().branch);
     section.schema = current(section.schema.take(), mirror.name.clone());
     section.lake = mirror.in_lake().and_then(|lake| current(section.lake.take(), lake.target.catalog.clone()));
     let database = (!mirror.target.lake).then(|| mirror.target.catalog.clone());

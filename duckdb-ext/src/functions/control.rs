@@ -1,7 +1,7 @@
 //! `maniac_detach`, `maniac_pause`, `maniac_resume`, `maniac_wait`.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use maniac_base::Version;
 
@@ -21,16 +21,18 @@ const COLUMNS: &[(&str, Kind)] = &[("mirror", Kind::Text), ("state", Kind::Text)
 pub static DETACH: Function<Instance> = Function {
     name: "maniac_detach",
     description: "Stops a mirror. Its tables remain.",
-    parameters: &[Parameter::Positional("mirror", Kind::Text)],
+    parameters: &[Parameter::Positional("mirror", Kind::Text), Parameter::Named("timeout", Kind::Duration)],
     columns: COLUMNS,
     is_long: |_, _| false,
     start: |instance, args| {
         if let Some(set) = tenant_set(instance, args) {
             let mirrors = tenants::mirrors(&set);
+            stop_in_time(&mirrors, args)?;
             instance.detach_tenant_set(&set);
             return Ok(state_rows(&mirrors));
         }
         let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
+        stop_in_time(std::slice::from_ref(&mirror), args)?;
         mirror.interrupting(None, || mirror.stop());
         instance.remove(&mirror);
         instance.close_idle(Duration::ZERO);
@@ -64,11 +66,23 @@ pub static WAIT: Function<Instance> = Function {
         Parameter::Positional("mirror", Kind::Text),
         Parameter::Named("version", Kind::Version),
         Parameter::Named("timeout", Kind::Duration),
+        Parameter::Named("next_transaction", Kind::Boolean),
     ],
     columns: COLUMNS,
     is_long: is_behind,
     start: wait,
 };
+
+/// Stops the mirrors that have a timeout, and fails if one exceeds it. Only a mirror with a catalog
+/// in PostgreSQL has one by default, because its waits may be endless.
+fn stop_in_time(mirrors: &[Arc<Mirror>], args: &Args) -> Result<()> {
+    let given = args.duration("timeout", Duration::ZERO)?;
+    mirrors.iter().try_for_each(|mirror| {
+        let default = mirror.in_lake().filter(|lake| lake.target.is_in_postgres()).map(|_| DEFAULT_TIMEOUT);
+        let stop = |timeout| mirror.interrupting(None, || mirror.stop_before(Instant::now() + timeout));
+        given.or(default).map_or(Ok(()), stop)
+    })
+}
 
 fn tenant_set(instance: &Instance, args: &Args) -> Option<Arc<TenantSet>> {
     instance.tenant_set(&args.text_at(0, NAME).ok()?)
@@ -99,10 +113,12 @@ fn is_behind(instance: &Arc<Instance>, args: &Args) -> bool {
 }
 
 fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    if args.caller.map_or(Ok(false), |caller| super::transaction::is_open(instance, caller))? {
+    let caller = args.caller.filter(|_| !args.flag("next_transaction"));
+    if caller.map_or(Ok(false), |caller| super::transaction::is_open(instance, caller))? {
         return Err(Error::input(
             "maniac_wait cannot run inside a transaction, whose snapshot would not show the new rows: call it \
-             before BEGIN (in a dbt hook, set transaction: false)",
+             before BEGIN (in a dbt hook, set transaction: false). If your client always sends BEGIN, give \
+             next_transaction := true, and commit before the query",
         ));
     }
     let timeout = args.duration("timeout", Duration::ZERO)?.unwrap_or(DEFAULT_TIMEOUT);
@@ -127,7 +143,10 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             at.map_or_else(|| mirror.source.head(), |at| mirror.source.resolve(&at))?
         }
     };
+    // A version number means nothing in a store that has been replaced.
+    mirror.source.head()?;
     mirror.wait(version, timeout)?;
+    maniac_mirror::check_tables(&mirror)?;
     Ok(state_rows(&[mirror]))
 }
 

@@ -88,6 +88,7 @@ impl Producer for Rows {
                     job.on_mismatched_value(*index, value, || job.table.key.iter().map(|key| rows.value(row, *key)))
                 };
                 self.filler.fill((rows, *index), column, (out, at, first), &mut on_mismatch)?;
+                job.find_numeric_times(*index, self.filler.skipped().iter().map(|row| rows.value(*row, *index)));
             }
             Ok(())
         })?;
@@ -145,7 +146,7 @@ fn put_mismatch(
     out: &mut Columns,
 ) -> Result<bool> {
     let (value, shape) = (rows.value(row, column), &job.table.columns[column]);
-    if fit(&value, shape.column_type).is_some() {
+    if fit(&value, shape.column_type).is_some() || !job.rejects(column, &value) {
         return Ok(false);
     }
     let text = |text: &str, at: usize, out: &mut Columns| out.put(at, to, &Cell::Bytes(text.as_bytes()));

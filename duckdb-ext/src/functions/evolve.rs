@@ -55,6 +55,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let keep = args.seconds("rollback_window", Duration::from_secs(1))?.unwrap_or(DEFAULT_ROLLBACK_WINDOW);
     let refresh = refresh_of(args.text("refresh").as_deref())?;
+    let partition_by = args.texts("partition_by");
     let evolving = match args.text("query") {
         None if refresh.is_none() => {
             let (mirror, table, mapping) = mapping_request(instance, args)?;
@@ -62,13 +63,13 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                 migration.evolve(applier, &table, mapping, keep).map(|()| migration.statuses(applier))
             })
         }
-        Some(sql) if mapping_of(args)? == Mapping::default() => {
+        Some(sql) if mapping_of(&args.without(&["partition_by"]))? == Mapping::default() => {
             let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
             let (name, functions) = (args.text_at(1, "the view's name")?, functions(instance)?);
             mirror.with_pipeline(move |Pipeline { applier, migration, .. }| {
                 migration.evolve_view(
                     applier,
-                    &ViewRequest { name: &name, sql: &sql, refresh, is_deferred: false },
+                    &ViewRequest { name: &name, sql: &sql, refresh, is_deferred: false, partition_by: &partition_by },
                     functions,
                     keep,
                 )?;
@@ -76,7 +77,7 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             })
         }
         _ => Err(Error::input(
-            "give query, and optionally refresh, for a view, or the parameters of maniac_map for a table",
+            "give query, and optionally refresh and partition_by, for a view, or the parameters of maniac_map for a table",
         )),
     };
     evolving.map(rows)

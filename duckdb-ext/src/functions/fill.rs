@@ -74,6 +74,11 @@ impl Filler {
         Ok(())
     }
 
+    /// Returns the rows of the last call that took the general conversion.
+    pub fn skipped(&self) -> &[usize] {
+        &self.skipped
+    }
+
     /// Writes the result of `value` for each row, and skips the rows for which it is `None`.
     #[inline(always)]
     fn each<T>(&mut self, value: impl Fn(usize) -> Option<T>, out: &mut [T]) {

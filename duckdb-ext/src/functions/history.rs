@@ -66,7 +66,9 @@ pub static EVENTS: Function<Instance> = relation_function!(
         let [name, tables, snapshot] = ["name", "tables", "snapshot"].map(|name| args.text(name));
         let [format, on_mismatch] = ["format", "on_mismatch"].map(|name| args.text(name));
         let [time_unit, replace_by] = ["time_unit", "replace_by"].map(|name| args.text(name));
-        let of = EventsOf { from, to, name, tables, snapshot, format, on_mismatch, time_unit, replace_by };
+        let url = Some(StoreArgs::resolve(instance, args)?.location);
+        let url = url.filter(|text| maniac_base::SourceKind::of(text).is_remote());
+        let of = EventsOf { from, to, name, url, tables, snapshot, format, on_mismatch, time_unit, replace_by };
         read(instance, args, |store, branch| relations::events(&Stream::new(store, branch), of))
     }
 );

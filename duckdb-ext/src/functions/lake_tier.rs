@@ -12,8 +12,7 @@ use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::TierLink;
 
 /// A flush applies all pending transactions in one batch, as far as memory allows.
-pub const SETTINGS: BatchOptions =
-    BatchOptions { batch_size: 1_000_000, batch_timeout: Some(Duration::ZERO), direct_writes: false };
+pub const SETTINGS: BatchOptions = BatchOptions { batch_size: 1_000_000, batch_timeout: Some(Duration::ZERO) };
 
 /// A lake tier that is being attached. Dropping it before `start` detaches it again.
 pub struct LakeTier {
@@ -60,8 +59,6 @@ impl LakeTier {
         (options.selection, options.on_mismatch) =
             (pipeline.applier.options().selection.clone(), Some(pipeline.applier.options().on_mismatch));
         let _lake = lake_lock.as_deref().map(Mutex::lock);
-        // A mirror that was not tiered before may have recorded its version only in its snapshots.
-        pipeline.applier.persist_watermark()?;
         let inventory = pipeline.publish_inventory(InventoryTrigger::Call);
         if is_outdated && link.inventory().is_some() { Ok(()) } else { inventory }
     }

@@ -39,7 +39,12 @@ pub static MAP: Function<Instance> = Function {
     name: "maniac_map",
     description: "Replaces a table's mapping, and reloads the table.",
     parameters: PARAMETERS.split_at(PARAMETERS.len() - 3).0,
-    columns: &[("table_name", Kind::Text), ("rows", Kind::Integer), ("version", Kind::Integer)],
+    columns: &[
+        ("table_name", Kind::Text),
+        ("rows", Kind::Integer),
+        ("version", Kind::Integer),
+        ("warnings", Kind::Text),
+    ],
     is_long: |_, _| true,
     start: map,
 };
@@ -101,7 +106,7 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         config.tables.set(&table, mapping);
         Ok(config)
     })?;
-    Ok(rows(reloaded, version))
+    Ok(rows(&mirror, reloaded, version))
 }
 
 /// Reconfigures a mirror between two batches. Returns the reloaded tables and their version.

@@ -21,6 +21,7 @@ pub static VIEW: Function<Instance> = Function {
         Parameter::Positional("query", Kind::Text),
         Parameter::Named("refresh", Kind::Duration),
         Parameter::Named("deferred", Kind::Boolean),
+        Parameter::Named("partition_by", Kind::Texts),
     ],
     columns: &[("view", Kind::Text), ("class", Kind::Text), ("reason", Kind::Text), ("rows", Kind::Integer)],
     is_long: |_, _| true,
@@ -83,7 +84,12 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let (name, sql) = (args.text_at(1, VIEW_NAME)?, args.text_at(2, QUERY)?);
     let is_new = !mirror.report().maintained_views.iter().any(|view| view.name.eq_ignore_ascii_case(&name));
-    let config = ViewConfig { query: sql, refresh: args.text("refresh"), deferred: args.flag("deferred") };
+    let config = ViewConfig {
+        query: sql,
+        refresh: args.text("refresh"),
+        deferred: args.flag("deferred"),
+        partition_by: args.texts("partition_by"),
+    };
     let made = make_view(instance, &mirror, &name, &config)?;
     let made = wait_while(&mirror, made, |view| view.is_awaiting_rows)?;
     if !made.is_live {
@@ -151,11 +157,12 @@ pub fn make_view(instance: &Instance, mirror: &Mirror, name: &str, config: &View
         return Err(Error::input(format!("view {name}: refresh := 'always' stores no rows, so leave out deferred")));
     }
     let (name, sql, functions) = (name.to_string(), config.query.clone(), functions(instance)?);
+    let partition_by = config.partition_by.clone();
     mirror
         .with_applier(move |applier| {
             maniac_mirror::materialized::create(
                 applier,
-                &ViewRequest { name: &name, sql: &sql, refresh, is_deferred },
+                &ViewRequest { name: &name, sql: &sql, refresh, is_deferred, partition_by: &partition_by },
                 functions,
             )
         })

@@ -23,6 +23,7 @@ mod map;
 mod materialized_views;
 mod monitor;
 mod progress;
+mod query_output;
 mod reattach;
 mod routing;
 mod rows;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Weak, mpsc};
 use std::time::{Duration, Instant};
 
+use maniac_disk::threads;
 use maniac_host::{Field, Function, Session, busy};
 use maniac_inspect::StoreTables;
 use maniac_mirror::Mirror;
@@ -20,6 +21,8 @@ use crate::instance::Instance;
 
 /// How long a server reuses the measured sizes of databases and lakes.
 const STORAGE_MAX_AGE: Duration = Duration::from_secs(10);
+/// How long a request waits for new sizes. A lake's catalog may never answer.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub static METRICS: Function<Instance> = Function {
     name: maniac_inspect::METRICS.name,
@@ -46,15 +49,19 @@ pub static DASHBOARD: Function<Instance> = Function {
 };
 
 /// Reports the mirrors of a database instance. Only `storage` calls DuckDB.
+#[derive(Clone)]
 pub struct InstanceObserver {
     instance: Weak<Instance>,
-    /// The last result of `storage`, and the time when it was measured.
-    storage: Mutex<Option<(Instant, Vec<Value>)>>,
+    /// The thread that measures the sizes holds a second reference.
+    storage: Arc<Mutex<Sizes>>,
 }
+
+/// The last result of `storage`, and the time when it was measured.
+type Sizes = (Vec<Value>, Option<Instant>);
 
 impl InstanceObserver {
     pub fn new(instance: &Arc<Instance>) -> InstanceObserver {
-        InstanceObserver { instance: Arc::downgrade(instance), storage: Mutex::default() }
+        InstanceObserver { instance: Arc::downgrade(instance), storage: Arc::default() }
     }
 
     fn attached(&self) -> Vec<Arc<Mirror>> {
@@ -81,7 +88,7 @@ impl Observer for InstanceObserver {
     fn stores(&self) -> Vec<Box<dyn StoreReader>> {
         let stores = self.attached().into_iter().filter_map(|mirror| {
             let store = maniac_source::open_store_of(&*mirror.source)?;
-            Some(match mirror.location.contains("://") {
+            Some(match mirror.source.identity().kind().is_remote() {
                 true => StoreTables::of_replica(store, &mirror.location),
                 false => StoreTables::new(store),
             })
@@ -100,17 +107,22 @@ impl Observer for InstanceObserver {
 
     fn storage(&self) -> Vec<Value> {
         // The request that finds the sizes outdated measures them. Others do not wait for it.
-        let mut cache = self.storage.lock();
-        let (measured_at, sizes) = match &mut *cache {
-            Some((measured_at, sizes)) if measured_at.elapsed() < STORAGE_MAX_AGE => return sizes.clone(),
-            cache => cache.get_or_insert_with(|| (Instant::now(), Vec::new())),
-        };
-        *measured_at = Instant::now();
-        let previous = sizes.clone();
+        let cache = self.storage.lock();
+        if Arc::strong_count(&self.storage) > 1 || cache.1.is_some_and(|time| time.elapsed() < STORAGE_MAX_AGE) {
+            return cache.0.clone();
+        }
+        let (observer, (pending, done)) = (self.clone(), mpsc::channel::<()>());
         drop(cache);
-        let sizes = self.measure_storage().unwrap_or(previous);
-        *self.storage.lock() = Some((Instant::now(), sizes.clone()));
-        sizes
+        // After a failure or a timeout, the previous sizes remain.
+        drop(threads::spawn("maniac sizes", move || {
+            observer
+                .measure_storage()
+                .into_iter()
+                .for_each(|sizes| *observer.storage.lock() = (sizes, Some(Instant::now())));
+            drop(pending);
+        }));
+        _ = done.recv_timeout(STORAGE_TIMEOUT);
+        self.storage.lock().0.clone()
     }
 
     fn tiers(&self) -> Vec<Value> {

@@ -14,17 +14,24 @@ use maniac_model::source::Identity;
 use maniac_sink::Target;
 
 /// Returns the result of `maniac_attach`, with one row per table.
-pub fn rows(attached: Vec<LoadedTable>, version: Version) -> Rows {
+pub fn rows(mirror: &Mirror, attached: Vec<LoadedTable>, version: Version) -> Rows {
+    let report = mirror.report();
     Box::new(attached.into_iter().map(move |table| {
-        Ok(vec![Field::text(table.table), Field::Integer(table.copied.rows as i64), Field::Integer(version.0 as i64)])
+        let warnings = Field::optional(report.warnings_of(Some(&table.table)));
+        Ok(vec![
+            Field::text(table.table),
+            Field::Integer(table.copied.rows as i64),
+            Field::Integer(version.0 as i64),
+            warnings,
+        ])
     }))
 }
 
 /// Returns the same result for a running mirror.
 pub fn summary_rows(instance: &Instance, mirror: &Mirror) -> Result<Rows> {
     let (session, _lake) = (instance.sessions.lease()?, mirror.lake_lock.as_deref().map(Mutex::lock));
-    let summary = MirrorSummary::read(&session, &mirror.target, &mirror.source.identity())?;
-    Ok(rows(summary.tables, summary.version))
+    let summary = MirrorSummary::read(&session, &mirror.target)?;
+    Ok(rows(mirror, summary.tables, summary.version))
 }
 
 /// The source, target and options of a call.
@@ -61,6 +68,7 @@ pub fn check_matches(session: &Session, mirror: &Mirror, args: &Args, request: &
         }
         return refuse(&format!(", of branch {} of {}, not branch {} of {}: {advice}", is.0, is.1, other.0, other.1));
     }
+    mirror.source.head()?;
     let location = |target: &Target| (target.catalog.to_lowercase(), target.schema.to_lowercase());
     if location(&mirror.target) != location(request.target) {
         return refuse(&format!(
@@ -74,7 +82,7 @@ pub fn check_matches(session: &Session, mirror: &Mirror, args: &Args, request: &
     }
     let current = {
         let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
-        MirrorSummary::read(session, &mirror.target, &of)?
+        MirrorSummary::read(session, &mirror.target)?
     };
     let mut differences = differences(mirror.settings(), &current, args, request);
     if let Some(wanted) = request.options.iceberg.filter(|wanted| *wanted != mirror.iceberg().is_some()) {
@@ -92,7 +100,7 @@ pub fn check_matches(session: &Session, mirror: &Mirror, args: &Args, request: &
         differences.extend((!is_same).then(|| "the tiers differ".to_string()));
     }
     match differences.is_empty() {
-        true => Ok(rows(current.tables, current.version)),
+        true => Ok(rows(mirror, current.tables, current.version)),
         false => refuse(&format!(
             " with other options ({}): leave these parameters out, or detach it first with CALL maniac_detach('{name}')",
             differences.join("; ")
@@ -118,10 +126,6 @@ fn differences(settings: BatchOptions, current: &MirrorSummary, args: &Args, req
     if args.integer("batch_size").is_some() {
         differs("batch_size :=", settings.batch_size.to_string(), request.options.batching.batch_size.to_string());
     }
-    if args.boolean("direct_writes").is_some() {
-        let describe = |settings: BatchOptions| settings.direct_writes.to_string();
-        differs("direct_writes :=", describe(settings), describe(request.options.batching));
-    }
     let MirrorOptions { selection, on_mismatch, maintenance, .. } = request.options;
     if !selection.is_all() {
         differs("tables and exclude_tables are", current.selection.to_text(), selection.to_text());
@@ -135,6 +139,9 @@ fn differences(settings: BatchOptions, current: &MirrorSummary, args: &Args, req
     }
     if let Some(keep) = maintenance.keep {
         differs("snapshot_retention :=", quoted(current.maintenance.keep), quoted(keep));
+    }
+    if let Some(age) = maintenance.thin_after {
+        differs("thin_after :=", quoted(current.maintenance.thin_after), quoted(age));
     }
     found
 }

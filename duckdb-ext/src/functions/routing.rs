@@ -29,6 +29,7 @@ pub fn register_all(session: &Session) -> Result<()> {
     register(session, json::TYPE, [Varchar; 2], |row| json::type_of(row.text(0), row.text(1)))?;
     register(session, json::KEY, [Varchar], |row| Ok(Some(json::key(row.text(0))?.to_string())))?;
     register(session, json::TEXT, [Varchar], |row| Ok(Some(json::to_text(row.text(0))?.to_string())))?;
+    register(session, json::DISPLAY, [Varchar], |row| json::display(row.text(0)))?;
     register(session, json::NUMBER, [Varchar], |row| json::to_number(row.text(0)).map(Some))
 }
 

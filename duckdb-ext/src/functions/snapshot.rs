@@ -64,8 +64,10 @@ pub fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result
         ));
     };
     // A snapshot from before a resync may show a version that the restored store has replaced.
-    match number(&rows[0][2]).and_then(|time| mirror.source.diverged_at(Version(applied as u64), time)) {
-        Some(common) if (common.0 as i64) < applied => snapshot_of(instance, mirror, common.0 as i64),
+    match number(&rows[0][2]).map(|time| mirror.source.find_commit(Version(applied as u64), Some(time))).transpose()? {
+        Some(maniac_base::Presence::Absent { common }) if (common.0 as i64) < applied => {
+            snapshot_of(instance, mirror, common.0 as i64)
+        }
         _ => Ok((snapshot, applied)),
     }
 }

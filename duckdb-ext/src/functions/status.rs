@@ -41,11 +41,12 @@ pub static STATUS: Function<Instance> = Function {
         ("retry_at", Kind::Timestamp),
         ("copying", Kind::Text),
         ("maintained_at", Kind::Timestamp),
-        ("direct_writes", Kind::Text),
+        ("batch_interval_ms", Kind::Integer),
         ("flushed_version", Kind::Integer),
         ("unflushed_rows", Kind::Integer),
         ("back_pressure", Kind::Text),
         ("iceberg_version", Kind::Integer),
+        ("warnings", Kind::Text),
     ],
     is_long: |_, _| false,
     start: status,
@@ -89,7 +90,8 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
         State::Copying => (0, None),
         _ => mirror.source.pending(report.applied, MAX_COUNTED_LAG).unwrap_or((0, None)),
     };
-    let stopped_views = report.maintained_views.iter().filter(|view| !view.is_live);
+    let in_lake = lake.iter().flat_map(|(_, lake)| &lake.maintained_views).filter(|view| !view.partition_by.is_empty());
+    let stopped_views = report.maintained_views.iter().chain(in_lake).filter(|view| !view.is_live);
     let stopped_views =
         stopped_views.map(|view| format!("{}: {}", view.name, view.reason)).reduce(|all, view| all + "; " + &view);
     let running_view = mirror.activity.get().and_then(|activity| activity.current());
@@ -98,7 +100,7 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
     vec![
         Field::text(mirror.name.clone()),
         Field::text(mirror.location.clone()),
-        Field::text(mirror.source.branch_name()),
+        Field::text(mirror.source.identity().branch),
         Field::text(mirror.target.display_name()),
         Field::text(state.to_string()),
         committed.map_or(Field::Null, |version| Field::Integer(version.0 as i64)),
@@ -127,13 +129,12 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
             .map_or(&report, |(_, lake)| lake)
             .maintained_ms
             .map_or(Field::Null, |ms| Field::Integer(ms * 1000)),
-        Field::optional(report.direct_writes.clone()),
+        mirror.batch_interval().map_or(Field::Null, |interval| Field::Integer(interval.as_millis() as i64)),
         lake.as_ref().map_or(Field::Null, |(_, lake)| Field::Integer(lake.applied.0 as i64)),
         lake.as_ref().map_or(Field::Null, |(link, _)| Field::Integer(link.unflushed().0 as i64)),
-        Field::optional(
-            mirror.catalog_status().long_statement.or_else(|| back_pressure(mirror, state, pending, lag_ms)),
-        ),
+        Field::optional(back_pressure(mirror, state, pending, lag_ms)),
         mirror.iceberg().and_then(|iceberg| iceberg.version).map_or(Field::Null, |at| Field::Integer(at.0 as i64)),
+        Field::optional(report.warnings_of(None)),
     ]
 }
 
@@ -143,7 +144,7 @@ fn back_pressure(mirror: &Mirror, state: State, pending: usize, lag_ms: i64) -> 
     if state != State::Paused && pending > 2 * mirror.settings().batch_size {
         return Some("more than two batches wait for the mirror".to_string());
     }
-    let due = mirror.settings().batch_timeout.unwrap_or_default() + MAX_OVERDUE;
+    let due = mirror.batch_interval().unwrap_or_default() + MAX_OVERDUE;
     if state != State::Paused && lag_ms as u128 > due.as_millis() {
         return Some("a commit is overdue: the mirror is busy, or waits for its storage".to_string());
     }

@@ -26,7 +26,7 @@ impl StoreArgs {
             && !Store::is_at(Path::new(&location))
         {
             location = mirror.location.clone();
-            branch = branch.or_else(|| Some(mirror.source.branch_name()));
+            branch = branch.or_else(|| Some(mirror.source.identity().branch));
             keyfile = keyfile.or_else(|| mirror.arguments.get()?.text("keyfile"));
         }
         let location = maniac_source::store_of(location);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use maniac_base::Version;
 use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::{Scan, Tenant, TenantMirror, TenantSet};
-use maniac_mirror::{Mirror, State};
+use maniac_mirror::{Mirror, State, check_tables};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
 
@@ -22,6 +22,7 @@ pub const COLUMNS: &[(&str, Kind)] = &[
     ("version", Kind::Integer),
     ("error_kind", Kind::Text),
     ("error", Kind::Text),
+    ("warnings", Kind::Text),
 ];
 
 pub static TENANTS: Function<Instance> = Function {
@@ -38,11 +39,6 @@ const MAX_NAMED_TENANTS: usize = 5;
 /// After the timeout, each further tenant still gets this long to show that it is current.
 const MIN_CATCH_UP: Duration = Duration::from_millis(100);
 
-/// Fails if a tenant has stopped tables, whose rows are stale although its mirror advances.
-fn check_tables(stopped: &[String]) -> Result<()> {
-    if stopped.is_empty() { Ok(()) } else { Err(Error::input(stopped.join("; "))) }
-}
-
 fn list(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let Some(name) = args.text("tenant_set") else { return Ok(rows(&instance.tenant_sets())) };
     let missing = || Error::not_found(format!("no set of tenants is named {name}: CALL maniac_attach_all first"));
@@ -53,20 +49,23 @@ fn list(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 pub fn rows(sets: &[Arc<TenantSet>]) -> Rows {
     let mut rows = Vec::new();
     for set in sets {
-        let mut push = |names: [Option<&String>; 3], Status { state, version, error }| {
+        let mut push = |names: [Option<&String>; 3], Status { state, version, error }, warnings: Option<String>| {
             let mut row = vec![Field::text(set.name())];
             row.extend(names.map(Field::optional));
             row.push(Field::text(state.to_string()));
             row.push(version.map_or(Field::Null, |version| Field::Integer(version.0 as i64)));
             row.push(Field::optional(error.as_ref().map(|(kind, _)| kind.codes().name)));
             row.push(Field::optional(error.map(|(_, message)| message)));
+            row.push(Field::optional(warnings));
             rows.push(Ok(row));
         };
         if let error @ Some(_) = set.error() {
-            push([None; 3], Status { state: State::Error, version: None, error });
+            push([None; 3], Status { state: State::Error, version: None, error }, None);
         }
         for Tenant { address, mirror_name, mirror, .. } in &set.tenants() {
-            push([&address.name, mirror_name, &address.location].map(Some), Status::of(mirror));
+            let warnings =
+                if let TenantMirror::Attached(mirror) = mirror { mirror.report().warnings_of(None) } else { None };
+            push([&address.name, mirror_name, &address.location].map(Some), Status::of(mirror), warnings);
         }
     }
     Box::new(rows.into_iter())
@@ -94,7 +93,7 @@ impl Status {
             State::Error => report.last_error_kind.zip(report.last_error),
             State::Streaming | State::CatchingUp => {
                 let outcome = mirror.source.head().and_then(|_| mirror.source.check_contact());
-                let outcome = outcome.and_then(|()| check_tables(&report.stopped));
+                let outcome = outcome.and_then(|()| report.check_tables());
                 outcome.err().map(|error| (error.kind(), error.to_string()))
             }
             State::Copying | State::Paused | State::Detached => None,
@@ -143,15 +142,14 @@ pub fn mirrors(set: &TenantSet) -> Vec<Arc<Mirror>> {
 pub fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
     let deadline = Instant::now() + timeout;
     set.scan(Scan::Until(deadline))?;
-    // Tenants with a URL are branches of one store, so one poll of its bucket or cluster serves all.
-    let is_polled = std::cell::Cell::new(false);
     let wait_for = |mirror: &Mirror| {
         let remaining = || deadline.saturating_duration_since(Instant::now());
-        if !is_polled.get() {
+        // Tenants with a URL are branches of one store, which the scan has brought up to date.
+        if !mirror.source.identity().kind().is_remote() {
             mirror.source.catch_up(remaining().max(MIN_CATCH_UP))?;
-            is_polled.set(mirror.source.identity().location.contains("://"));
         }
-        check_tables(&mirror.wait(mirror.source.head()?, remaining())?.stopped)
+        mirror.wait(mirror.source.head()?, remaining())?;
+        check_tables(mirror)
     };
     let failure = |tenant: Tenant| match &tenant.mirror {
         TenantMirror::Failed(kind, message) => Some((*kind, format!("{}: {message}", tenant.address.name))),

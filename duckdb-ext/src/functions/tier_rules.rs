@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use super::map::pairs;
 
-use maniac_host::Args;
+use maniac_base::duration;
+use maniac_host::{Args, Field, Session};
 use maniac_model::config::{ConfigValue, Tiers};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Pairs;
 use maniac_model::source::Value;
+use maniac_sink::Target;
 use maniac_sink::tiered::{TemperaturePolicy, TierRules, WarmUpRule};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -18,6 +20,25 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(3600);
 const DIRTY_PERCENT: u32 = 5;
 const TEMPERATURE_ROWS: u32 = 10_000_000;
 const WEIGHTS: [(&str, u32); 3] = [("frequency", 6), ("recency", 4), ("size", 1)];
+
+/// Adds the defaults of `tiered := true`: the native tables have only the rows that the lake lacks,
+/// and the lake is flushed every five seconds, or at its batch interval if that is longer.
+pub fn with_defaults(session: &Session, args: &Args) -> Result<Args> {
+    let lake = match (args.boolean("tiered"), args.text("lake")) {
+        (Some(true), Some(lake)) => Target::find(session, Some(&lake), None, "")?,
+        (Some(true), None) => return Err(Error::input("tiered := true needs a lake: give lake := '...' too")),
+        (Some(false), _) if args.text("hot_for").is_some() => {
+            return Err(Error::input("hot_for := ... is for a tiered mirror: omit it, or tiered := false"));
+        }
+        _ => return Ok(args.clone()),
+    };
+    let interval = lake.batch_interval().unwrap_or_default().max(5 * SECOND);
+    Ok(args.or(vec![
+        ("hot_for", Field::text("0 seconds")),
+        ("flush_interval", Field::text(duration::format(interval))),
+        ("flush_rows", Field::Integer(1_000_000)),
+    ]))
+}
 
 /// Validates the tiering options. Returns `None` if `hot_for` is not given.
 pub fn rules(args: &Args) -> Result<Option<TierRules>> {
@@ -34,8 +55,8 @@ pub fn rules(args: &Args) -> Result<Option<TierRules>> {
     if args.text("lake").is_none() {
         return refuse("hot_for := ... needs a lake for older rows: give lake := '...' too");
     }
-    if args.text("base_mirror").is_some() || args.boolean("direct_writes").is_some() {
-        return refuse("base_mirror and direct_writes are not for a tiered mirror: omit them, or hot_for");
+    if args.text("base_mirror").is_some() {
+        return refuse("base_mirror is not for a tiered mirror: omit it, or the tiers");
     }
     if given.cold_after.is_some() && given.cold_path.is_none() {
         return refuse(

@@ -27,26 +27,27 @@ pub fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> Option<V
         _ => (arguments.first()?.constant_text()?, &arguments[1..]),
     };
     let (time, modifiers) = arguments.split_first()?;
-    let (is_exact, has_seconds) = (time.is_exact, time.is_exact || is_now(time));
-    let truncates = routed.is_some_and(|query| query.truncates_times);
-    let rounds =
-        name == "julianday" && modifiers.is_empty() && routed.is_some_and(|query| query.rounds_to_milliseconds);
+    let checked = range_check(time);
+    // A view follows the current versions of SQLite.
+    let truncates = routed.is_none_or(|query| query.truncates_times);
+    let rounds = name == "julianday"
+        && modifiers.is_empty()
+        && !is_now(time)
+        && routed.is_none_or(|query| query.rounds_to_milliseconds);
     let time = if rounds { to_milliseconds(time, truncates) } else { evaluate(format, time, modifiers, truncates) }?;
-    let checked = if is_exact { within_years } else { view_clock::within_years };
     let seconds = || sql!("(epoch_ms(date_trunc('second', {})) // 1000)", checked(&sql!("CAST({time} AS TIMESTAMP)")));
     let is_portable =
         format.split('%').skip(1).all(|rest| rest.starts_with(['Y', 'm', 'd', 'H', 'M', 'S', 'j', 'w', 'W']));
     Some(match (name, format) {
-        (_, DATE) if is_exact => Value::new(Class::Time(TimeFormat::DATE), sql!("CAST({time} AS DATE)")),
-        ("datetime", _) if is_exact => {
+        (_, DATE) => Value::new(Class::Time(TimeFormat::DATE), sql!("CAST({time} AS DATE)")),
+        ("datetime", _) => {
             Value::new(Class::Time(TimeFormat::SECONDS), sql!("date_trunc('second', CAST({time} AS TIMESTAMP))"))
         }
-        ("unixepoch", _) if has_seconds => Value::new(Class::Integer, seconds()),
-        (_, "%s") if has_seconds => Value::new(Class::Text, sql!("CAST({} AS VARCHAR)", seconds())),
-        ("julianday", _) if is_exact => Value::new(
-            Class::Real,
-            sql!("(CAST(epoch_ms({}) + {UNIX_EPOCH} AS DOUBLE) / 86400000)", within_years(&time)),
-        ),
+        ("unixepoch", _) => Value::new(Class::Integer, seconds()),
+        (_, "%s") => Value::new(Class::Text, sql!("CAST({} AS VARCHAR)", seconds())),
+        ("julianday", _) => {
+            Value::new(Class::Real, sql!("(CAST(epoch_ms({}) + {UNIX_EPOCH} AS DOUBLE) / 86400000)", checked(&time)))
+        }
         _ if is_portable && !format.is_empty() => {
             Value::new(Class::Text, sql!("strftime({time}, {})", literal(format)))
         }
@@ -56,36 +57,35 @@ pub fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> Option<V
 
 /// Returns true for `'now'` in a view. In a routed query, SQLite reads the clock.
 fn is_now(time: &Value) -> bool {
-    !time.is_exact && time.constant_text().is_some_and(|text| text.eq_ignore_ascii_case("now"))
+    !time.is_routed && time.constant_text().is_some_and(|text| text.eq_ignore_ascii_case("now"))
 }
 
 /// Returns a DATE or a TIMESTAMP that agrees with SQLite's time in the fields of `format`.
 fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) -> Option<Sql> {
     let is_epoch = |modifier: &Value| modifier.constant_text() == Some("unixepoch");
-    let (sql, is_exact) = (&time.sql, time.is_exact);
+    let (sql, is_routed) = (&time.sql, time.is_routed);
     let (mut parsed, has_fraction, steps) = match (time.class, modifiers) {
-        _ if is_now(time) => return view_clock::now(modifiers),
-        (_, [_, ..]) if !is_exact => return None,
+        (_, steps) if is_now(time) => (Sql::new(view_clock::NOW), false, steps),
         (Class::Ordered(ColumnType::Date | ColumnType::Timestamp) | Class::Instant, steps) => {
             (sql.clone(), true, steps)
         }
         (Class::Time(format), steps) => (sql.clone(), format.has_fraction(), steps),
         (Class::Integer, [first, steps @ ..]) if is_epoch(first) => {
-            (within_years(&sql!("make_timestamp({sql} * 1000000)")), false, steps)
+            (range_check(time)(&sql!("make_timestamp({sql} * 1000000)")), false, steps)
         }
         (Class::Real | Class::Numeric, [first, steps @ ..]) if is_epoch(first) => {
             let julian = sql!("CAST(trunc({sql} * 1000 + {UNIX_EPOCH} + 0.5) AS BIGINT)");
             // Older versions may lose a millisecond when they add months to a time with a fraction.
-            (within_years(&sql!("make_timestamp(({julian} - {UNIX_EPOCH}) * 1000)")), !steps.is_empty(), steps)
+            (range_check(time)(&sql!("make_timestamp(({julian} - {UNIX_EPOCH}) * 1000)")), !steps.is_empty(), steps)
         }
         (Class::Text | Class::Json, steps) if !sql.to_ascii_lowercase().contains("'now'") => {
-            (parse(&time.text().ok()?, is_exact), true, steps)
+            (parse(&time.text().ok()?, is_routed), true, steps)
         }
         _ => return None,
     };
     // Versions of SQLite differ in when they round to milliseconds. That can change the second
     // after a modifier, and otherwise only the fields that derive from the Julian day.
-    if is_exact && has_fraction {
+    if is_routed && has_fraction {
         let limit = if truncates { 999_999 } else { 999_499 };
         let ends_day = sql!("CAST({parsed} AS TIME) >= TIME '23:59:59.{limit}'");
         let may_round = match format {
@@ -110,7 +110,8 @@ fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) ->
 fn to_milliseconds(time: &Value, truncates: bool) -> Option<Sql> {
     let time = match time.class {
         Class::Time(format) if !format.has_fraction() => return Some(time.sql.clone()),
-        Class::Time(_) | Class::Instant => time.sql.clone(),
+        Class::Time(_) | Class::Instant | Class::Ordered(ColumnType::Date | ColumnType::Timestamp) => time.sql.clone(),
+        Class::Text | Class::Json if !time.is_routed => parse(&time.text().ok()?, false),
         Class::Text | Class::Json => {
             let text = time.text().ok()?;
             let is_finer = sql!("strlen({text}) > {}", "YYYY-MM-DD HH:MM:SS.SSSSSS".len());
@@ -122,6 +123,10 @@ fn to_milliseconds(time: &Value, truncates: bool) -> Option<Sql> {
     let fraction = sql!("CAST(least(microsecond({time}) % 1000000, {limit}) AS DOUBLE) / 1000000");
     let milliseconds = sql!("CAST(trunc((second({time}) + {fraction}) * 1000 + 0.5) AS BIGINT)");
     Some(sql!("make_timestamp(epoch_us({time}) - microsecond({time}) + {milliseconds} * 1000)"))
+}
+
+fn range_check(time: &Value) -> fn(&Sql) -> Sql {
+    if time.is_routed { within_years } else { view_clock::within_years }
 }
 
 fn shifts_clock(modifier: &Value) -> bool {
@@ -146,6 +151,9 @@ fn parse(text: &Sql, is_routed: bool) -> Sql {
 fn modified(time: &Sql, modifier: &Value) -> Option<Sql> {
     if let Some(unit) = start_of(modifier) {
         return Some(sql!("date_trunc({}, {time})", literal(unit)));
+    }
+    if let Some(text) = modifier.constant_text().filter(|_| !modifier.is_routed) {
+        return view_clock::modified(time, text);
     }
     let text = modifier.text().ok().filter(|_| modifier.constant_text().is_none_or(|text| modify(0, text).is_ok()))?;
     Some(sql!("make_timestamp({MODIFY}(epoch_us({time}), {text}))"))

@@ -1,6 +1,6 @@
 //! Translates operators, literals and subquery expressions (<https://sqlite.org/lang_expr.html>).
 
-use maniac_model::schema::{ColumnType, time};
+use maniac_model::schema::REJECTS_TABLE;
 use maniac_model::source::Value as Constant;
 use maniac_model::sql::{Sql, literal, sql};
 use maniac_sqlite_format::{Affinity, Collation};
@@ -9,19 +9,29 @@ use sqlite3_parser::ast::{Expr, LikeOperator, Literal, Operator, Select, UnaryOp
 use crate::error::{Outcome, Untranslatable};
 use crate::runtime::number;
 use crate::scope::{Role, Scope, unquote};
-use crate::value::{Class, Value, ascii_lower, choice, common_class, list};
+use crate::value::{Class, Storage, Value, ascii_lower, choice, common_class, list};
 use crate::{guard, json_function};
 
 impl Scope<'_> {
     pub fn value(&self, expression: &Expr<'_>) -> Outcome<Value> {
+        match self.result(expression)? {
+            Value { class: Class::Incomplete, .. } => Err(Untranslatable(format!(
+                "it computes with {expression}, some of whose values are NULL in the mirror: see {REJECTS_TABLE}"
+            ))),
+            value => Ok(value),
+        }
+    }
+
+    /// Translates an expression that a query returns unchanged.
+    pub fn result(&self, expression: &Expr<'_>) -> Outcome<Value> {
         let translate = || self.grouping_key(expression).map_or_else(|| self.translate(expression), Ok);
         let value = self.budget.nested(translate, Value::size)?;
-        Ok(Value { is_exact: self.is_exact(), ..value })
+        Ok(Value { is_routed: self.is_routed(), ..value })
     }
 
     /// Returns the key of GROUP BY that an expression repeats.
     fn grouping_key(&self, expression: &Expr<'_>) -> Option<Value> {
-        let grouping = self.grouping.filter(|grouping| self.is_exact() && !grouping.keys.is_empty())?;
+        let grouping = self.grouping.filter(|grouping| self.is_routed() && !grouping.keys.is_empty())?;
         let value = Scope { grouping: None, ..*self }.translate(expression).ok()?;
         grouping.keys.contains(&value.sql).then(|| value.without_flag())
     }
@@ -98,7 +108,7 @@ impl Scope<'_> {
                     Ok(Value::new(Class::Boolean, sql!("{}", word == "true")))
                 }
                 // SQLite reads it as an outer column in an aggregate, or as a string in a view.
-                _ if self.is_exact() => {
+                _ if self.is_routed() => {
                     Err(Untranslatable(format!("it has no exact translation of this reference to {name}")))
                 }
                 _ => Err(Untranslatable(format!("it reads the column {name}, which does not exist"))),
@@ -149,18 +159,7 @@ impl Scope<'_> {
     }
 
     fn compare(&self, left: &Expr<'_>, sign: &'static str, right: &Expr<'_>) -> Outcome<Sql> {
-        let left = self.value(left)?;
-        // SQLite compares dates as texts, and a day's text sorts before all of its times.
-        let is_temporal = left.class == Class::Ordered(ColumnType::Date)
-            || left.class == Class::Ordered(ColumnType::Timestamp) && matches!(sign, "<" | ">=");
-        let right = match string(right).filter(|text| is_temporal && time::date(text).is_some()) {
-            Some(day) => Value::new(left.class, sql!("DATE {}", literal(&day))),
-            None if is_temporal && !self.is_exact() && is_day(right) => {
-                Value::new(left.class, sql!("CAST({} AS DATE)", self.value(right)?.sql))
-            }
-            None => self.value(right)?,
-        };
-        left.compare(sign, &right)
+        self.value(left)?.compare(sign, &self.value(right)?)
     }
 
     fn in_list(&self, left: &Expr<'_>, items: &[Expr<'_>]) -> Outcome<Sql> {
@@ -190,7 +189,7 @@ impl Scope<'_> {
         self.require_builtin(if operator == LikeOperator::Glob { "glob" } else { "like" })?;
         let pattern = self.value(pattern)?;
         let (left, right) = (self.value(text)?.text()?, pattern.text()?);
-        let like = sql!("{} LIKE {}", ascii_lower(&left, self.is_exact()), ascii_lower(&right, self.is_exact()));
+        let like = sql!("{} LIKE {}", ascii_lower(&left, self.is_routed()), ascii_lower(&right, self.is_routed()));
         let escape = escape.map(|escape| self.value(escape)).transpose()?;
         Ok(match (operator, escape.as_ref().map(Value::constant_text)) {
             (LikeOperator::Like, None) => Some(like),
@@ -221,19 +220,6 @@ impl Scope<'_> {
     }
 }
 
-/// Returns true if the expression is always a text such as `2026-01-31`, or NULL.
-fn is_day(expression: &Expr<'_>) -> bool {
-    match expression {
-        Expr::FunctionCall { name, .. } => name.0.eq_ignore_ascii_case("date"),
-        other => matches!(other, Expr::Literal(Literal::CurrentDate)),
-    }
-}
-
-/// Returns the content of a string literal.
-fn string(expression: &Expr<'_>) -> Option<String> {
-    if let Expr::Literal(Literal::String(token)) = expression { Some(unquote(token)) } else { None }
-}
-
 /// Returns the value of an integer literal that is not negative.
 pub fn unsigned(expression: &Expr<'_>) -> Option<u32> {
     match expression {
@@ -258,22 +244,24 @@ fn constant(token: &Literal<'_>) -> Option<Constant> {
     }
 }
 
-/// Converts an operand of arithmetic. In a routed query it may be a text, as `strftime` returns.
+/// Converts an operand of arithmetic. It may be a text, as `strftime` returns.
 fn coerced(value: &Value) -> Outcome<Value> {
-    if !value.is_exact || value.class != Class::Text {
+    if value.class != Class::Text {
         return value.number();
     }
     let number = match value.constant_text().map(number::parse) {
         Some(Some(number)) => Value::of_constant(number)?,
         Some(None) => return value.number(),
+        // The text of a column is often no integer, and a view cannot leave that to SQLite.
+        None if !value.is_routed && value.collation.is_some() => return value.number(),
         None => Value::new(Class::Integer, sql!("{}({})", number::INTEGER, value.sql)),
     };
-    Ok(Value { is_exact: true, ..number })
+    Ok(Value { is_routed: value.is_routed, ..number })
 }
 
 /// Integers divide without a fraction, and a division by zero is NULL.
 fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value> {
-    let (left, right, is_exact) = (coerced(left)?, coerced(right)?, right.is_exact);
+    let (left, right, is_routed) = (coerced(left)?, coerced(right)?, right.is_routed);
     let class =
         if [left.class, right.class].contains(&Class::Real) { Class::Real } else { left.class.union(right.class)? };
     let (x, y) = (left.as_class(class), right.as_class(class));
@@ -282,7 +270,8 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
         ("%", _) => sql!("({} % nullif({}, 0))", left.integer()?, right.integer()?),
         ("/", Class::Numeric) => {
             let refusal = format!("it divides {}: cast an operand to REAL", class.describe());
-            if !is_exact {
+            let is_unknown = |value: &Value| value.class == Class::Numeric && value.storage == Storage::Unknown;
+            if !is_routed && (is_unknown(&left) || is_unknown(&right)) {
                 return Err(Untranslatable(refusal));
             }
             let (real, flag) = (sql!("{x} / nullif({y}, 0)"), are_integers());
@@ -294,26 +283,26 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
         _ => sql!("({x} {sign} {y})"),
     };
     let sql = match class {
-        Class::Real if is_exact => guard::finite(&sql),
-        Class::Numeric if is_exact => guard::exact_in_double(&sql),
+        Class::Real if is_routed => guard::finite(&sql),
+        Class::Numeric if is_routed => guard::exact_in_double(&sql),
         _ => sql,
     };
-    Ok(Value::new(class, sql).with_flag(is_exact, are_integers))
+    Ok(Value::new(class, sql).with_flag(are_integers))
 }
 
 fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
     let (class, sql) = match type_name.to_ascii_uppercase().as_str() {
-        "INT" | "INTEGER" | "BIGINT" if value.class.is_text() && value.is_exact => {
+        "INT" | "INTEGER" | "BIGINT" if value.class.is_text() && value.is_routed => {
             (Class::Integer, sql!("{}({})", number::LEADING_INTEGER, value.text()?))
         }
-        "INT" | "INTEGER" | "BIGINT" if value.class == Class::Text => (
+        "INT" | "INTEGER" | "BIGINT" if value.class.is_text() => (
             Class::Integer,
-            sql!(r"CAST(regexp_replace({}, '(?s)^[\s\v]*([+-]?)(\d*).*', '\10\2') AS BIGINT)", value.sql),
+            sql!(r"CAST(regexp_replace({}, '(?s)^[\s\v]*([+-]?)(\d*).*', '\10\2') AS BIGINT)", value.text()?),
         ),
         "INT" | "INTEGER" | "BIGINT" => (Class::Integer, sql!("CAST(trunc({}) AS BIGINT)", value.number()?.sql)),
         "REAL" | "FLOAT" | "DOUBLE" => (Class::Real, coerced(value)?.real()?),
         // Django wraps each decimal expression in this cast, which leaves a number as it is.
-        "NUMERIC" if value.is_exact && !value.has_collate_clause => {
+        "NUMERIC" if !value.has_collate_clause => {
             let number = coerced(value)?;
             // A text such as '2.0' becomes an integer.
             let whole = number.whole_constant().filter(|_| value.class == Class::Text);
@@ -323,7 +312,7 @@ fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
         "TEXT" | "VARCHAR" => (Class::Text, value.text()?),
         _ => return Err(Untranslatable(format!("it has no exact translation of a cast to {type_name}"))),
     };
-    let affinity = value.is_exact.then_some(match class {
+    let affinity = Some(match class {
         Class::Integer => Affinity::Integer,
         Class::Real => Affinity::Real,
         _ => Affinity::Text,

@@ -45,7 +45,7 @@ impl Scope<'_> {
         let over = tail.and_then(|tail| tail.over_clause);
         let is_grouped = is_aggregate && over.is_none();
         // An aggregate of outer columns could belong to the outer query, so it is not routed.
-        let outer = self.outer.filter(|_| !self.is_exact());
+        let outer = self.outer.filter(|_| !self.is_routed());
         let inner = if is_grouped { Scope { grouping: None, outer, ..*self } } else { *self };
         let mut values = arguments.iter().map(|argument| inner.operand(argument)).collect::<Outcome<Vec<_>>>()?;
         if date_function::NAMES.contains(&name.as_str()) && values.len() == usize::from(name == "strftime") {
@@ -96,7 +96,7 @@ impl Scope<'_> {
         }
         let partition = (!frame.is_empty()).then(|| sql!("{filter} OVER ({partition})"));
         let mut value = with(sql!("{filter} OVER ({keys}{frame})"), partition)?;
-        if self.is_exact() && (counts_rows || POSITIONAL.contains(&name.as_str())) {
+        if self.is_routed() && (counts_rows || POSITIONAL.contains(&name.as_str())) {
             let has_tie = sql!("count(*) OVER ({keys} RANGE BETWEEN CURRENT ROW AND CURRENT ROW) > 1");
             value.sql = guard::unless(&has_tie, "rows tie in a window; add a unique key to its ORDER BY", &value.sql);
         }
@@ -170,29 +170,27 @@ fn aggregate(name: &Sql, values: &[Value], rows: &Aggregation) -> Outcome<Option
         ("count", []) => (Class::Integer, call(name, &Sql::new("*"))),
         ("count", [x]) => (Class::Integer, call(name, &if is_distinct { x.sort_key()? } else { x.sql.clone() })),
         ("sum", [x]) if x.class.is_integer() => (Class::Integer, sql!("CAST({} AS BIGINT)", call(name, &x.integer()?))),
-        ("sum" | "total" | "avg", [x]) if x.is_exact => return rows.sum(name, x).map(Some),
-        ("sum", [x]) => (x.class, call(name, &x.real()?)),
-        ("total", [x]) => (Class::Real, sql!("coalesce({}, 0)", call(&Sql::new("sum"), &x.real()?))),
-        ("avg", [x]) => (Class::Real, call(name, &x.real()?)),
+        ("sum" | "total" | "avg", [x]) => return rows.sum(name, x).map(Some),
         ("min" | "max", [x]) if x.sort_key()? == x.sql => {
             return Ok(Some(x.derived(x.class, call(name, &x.sql)).without_flag()));
         }
         // These depend on the order in which SQLite reads the rows.
-        ("min" | "max" | "group_concat" | "string_agg", [x, ..]) if x.is_exact => return Ok(None),
-        ("min" | "max", [x]) => (x.class, call(&sql!("arg_{name}"), &sql!("{}, {}", x.sql, x.sort_key()?))),
+        ("min" | "max" | "group_concat" | "string_agg", [x, ..]) if x.is_routed => return Ok(None),
+        ("min" | "max", [x]) => {
+            let sql = call(&sql!("arg_{name}"), &sql!("{}, {}", x.sql, x.sort_key()?));
+            return Ok(Some(x.derived(x.class, sql).without_flag()));
+        }
         ("group_concat" | "string_agg", [x, ..]) if !is_distinct || x.sort_key()? == x.sql => {
             let separator = values.get(1).map_or(Ok("','".into()), Value::text)?;
             (Class::Text, call(&Sql::new("string_agg"), &sql!("{}, coalesce({separator}, '')", x.text()?)))
         }
         ("row_number" | "rank" | "dense_rank", []) => (Class::Integer, call(name, &Sql::default())),
         ("percent_rank" | "cume_dist", []) => (Class::Real, call(name, &Sql::default())),
-        ("ntile", [count]) if count.is_exact => {
+        ("ntile", [count]) => {
             let Some(count @ 1..) = row_count(count) else { return Ok(None) };
             (Class::Integer, call(name, &sql!("{count}")))
         }
-        ("lag" | "lead", [x, offset, default @ ..])
-            if x.is_exact && default.iter().all(|value| value.constant.is_some()) =>
-        {
+        ("lag" | "lead", [x, offset, default @ ..]) if default.iter().all(|value| value.constant.is_some()) => {
             let Some(offset) = row_count(offset) else { return Ok(None) };
             let class = common_class(default.iter().chain([x]))?;
             let otherwise: Sql = default.iter().map(|value| sql!(", {}", value.as_class(class))).collect();
@@ -241,41 +239,39 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
         ("abs", [x]) => return x.number().map(|x| Some(x.derived(x.class, sql!("abs({})", x.sql)))),
         ("floor" | "ceil" | "ceiling", [x]) if x.class.is_integer() => return x.number().map(Some),
         ("floor" | "ceil" | "ceiling", [x]) => {
-            return Ok(Some(
-                Value::new(x.number()?.class, sql!("{name}({})", x.real()?)).with_flag(x.is_exact, || x.is_integer()),
-            ));
+            return Ok(Some(Value::new(x.number()?.class, sql!("{name}({})", x.real()?)).with_flag(|| x.is_integer())));
         }
         ("round", [x] | [x, _]) => {
             let digits = values.get(1).map_or(Some(0), Value::whole_constant);
             let Some(digits @ 0..=15) = digits else { return Ok(None) };
-            if x.is_exact {
+            if x.is_routed {
                 return Ok(round_exactly(x, digits as u32)?.map(|sql| Value::new(Class::Real, sql)));
             }
             (Class::Real, sql!("round({}, {digits})", x.real()?))
         }
         ("length", [_]) | ("instr", [_, _]) => (Class::Integer, of_texts()?),
         // Older versions return an integer unchanged if the pattern is empty.
-        ("replace", [x, _, _]) if x.is_exact && !x.class.is_text() => return Ok(None),
+        ("replace", [x, _, _]) if x.is_routed && !x.class.is_text() => return Ok(None),
         // With an empty pattern, SQLite returns the text even if the replacement is NULL.
         ("replace", [x, pattern, _]) => {
             (Class::Text, sql!("(CASE WHEN {} = '' THEN {} ELSE {} END)", pattern.text()?, x.text()?, of_texts()?))
         }
         ("trim" | "ltrim" | "rtrim", [_, _]) => (Class::Text, of_texts()?),
         ("trim" | "ltrim" | "rtrim", [x]) => (Class::Text, sql!("{name}({}, ' ')", x.text()?)),
-        ("lower", [x]) => (Class::Text, ascii_lower(&x.text()?, x.is_exact)),
-        ("upper", [x]) => (Class::Text, ascii_upper(&x.text()?, x.is_exact)),
+        ("lower", [x]) => (Class::Text, ascii_lower(&x.text()?, x.is_routed)),
+        ("upper", [x]) => (Class::Text, ascii_upper(&x.text()?, x.is_routed)),
         ("substr" | "substring", [x, start] | [x, start, _]) => {
             // Older versions of SQLite truncate these arguments to 32 bits.
             let narrow = |value: &Value| {
                 value
                     .whole_constant()
                     .map_or_else(|| value.integer(), |whole| Ok(sql!("CAST({whole} AS BIGINT)")))
-                    .map(|sql| if x.is_exact { sql!("CAST({sql} AS INTEGER)") } else { sql })
+                    .map(|sql| if x.is_routed { sql!("CAST({sql} AS INTEGER)") } else { sql })
             };
             let length = values.get(2).map_or(Ok("1000000000".into()), narrow)?;
             (Class::Text, strict(substring(&x.text()?, &narrow(start)?, &length)))
         }
-        ("printf" | "format", [format, values @ ..]) if format.is_exact => return Ok(printf(format, values)),
+        ("printf" | "format", [format, values @ ..]) => return Ok(printf(format, values)),
         ("json_extract" | "json_type", _) => return Ok(json_function::call(name, values)),
         _ => return Ok(None),
     };

@@ -1,4 +1,4 @@
-//! Translates the JSON functions of a routed query.
+//! Translates the JSON functions.
 
 use maniac_model::sql::{literal, sql};
 
@@ -7,7 +7,7 @@ use crate::value::{Class, Value};
 
 /// Translates `json_extract`, `json_type` or `->>` with a constant path.
 pub fn call(name: &str, arguments: &[Value]) -> Option<Value> {
-    let [document @ Value { class: Class::Text, is_exact: true, .. }, path] = arguments else { return None };
+    let [document @ Value { class: Class::Text, .. }, path] = arguments else { return None };
     let is_word = |key: &str| {
         key.starts_with(|first: char| first.is_ascii_alphabetic())
             && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')

@@ -4,8 +4,9 @@
 //! infers the storage class of every expression, and emits only constructs whose meaning it knows.
 //! It refuses all others. See docs/design/074-translated-views.md.
 //!
-//! A view has the mirror's types. A routed query is *exact*: it has SQLite's values, and fails at
-//! run time wherever SQLite could answer differently. See docs/design/096-query-routing.md.
+//! Views and routed queries share these rules. A routed query must also reproduce what SQL leaves
+//! to one connection's plan and version: the order of rows, the choice among ties, and the last bit
+//! of a real. It fails at run time where it cannot. See docs/design/096-query-routing.md.
 
 #![warn(missing_docs)]
 
@@ -19,6 +20,7 @@ mod json_function;
 mod order;
 mod orm_function;
 mod query;
+mod resolver;
 mod routed;
 pub mod runtime;
 mod scope;
@@ -26,37 +28,16 @@ mod statement;
 mod sum_function;
 mod table;
 mod value;
+mod view;
 mod view_clock;
 
 pub use error::{Outcome, Untranslatable};
 pub use guard::RANGE_CHECK;
-pub use routed::{RoutedQuery, exact_relation};
+pub use resolver::Tables;
+pub use routed::RoutedQuery;
 pub use scope::Relation;
-use scope::{Budget, Catalog, Column, Scope};
-pub use table::relation_of;
-
-use maniac_model::sql::{Joined, Sql, ident, sql};
-
-/// A translated view.
-pub struct Translation {
-    /// The query for DuckDB. It names the mirror's tables without a schema.
-    pub query: Sql,
-    /// The view as other views read it.
-    pub relation: Relation,
-}
-
-/// Translates a `CREATE VIEW` statement. `catalog` resolves the tables and views that it reads.
-///
-/// # Errors
-/// Returns the reason if the translation might not return SQLite's rows.
-pub fn translate(name: &str, statement: &str, catalog: Catalog<'_>) -> Outcome<Translation> {
-    let mut relation = statement::translate(&Scope::new(statement, catalog, &Budget::default()))?;
-    let list = relation.columns.iter_mut().map(|Column { name, value, .. }| {
-        sql!("{} AS {}", std::mem::replace(&mut value.sql, ident(name)), ident(name))
-    });
-    let query = sql!("SELECT {} FROM {}", list.joined(", "), relation.sql);
-    Ok(Translation { query, relation: Relation { sql: ident(name), ..relation } })
-}
+pub use table::{ColumnFacts, relation_of};
+pub use view::{PLACEHOLDER_COLUMN, placeholder, translate};
 
 #[cfg(test)]
 mod tests;

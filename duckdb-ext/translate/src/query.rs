@@ -42,14 +42,17 @@ impl Scope<'_> {
             let named = |relation: Relation| Relation { sql: alias.clone(), ..relation }.renamed(table.columns);
             // A recursive query reads the rows of its first part.
             if table.select.body.compounds.is_some() && table.select.with.is_none() {
-                known[index].1 =
-                    named(scoped(&known, &|scope| scope.select(&table.select.body.select, None, Role::Table))?);
+                let mut first = scoped(&known, &|scope| scope.select(&table.select.body.select, None, Role::Table))?;
+                first.columns.iter_mut().for_each(|column| column.value.storage = Storage::Unknown);
+                known[index].1 = named(first);
             }
             let rows = scoped(&known, &|scope| scope.query(table.select, Role::Table))?;
             let (is_recursive, whole) = (rows.sql.contains(&format!("{alias} AS")), named(rows.clone()));
             self.refuse_if(is_recursive, "it is recursive")?;
             if is_recursive
-                && (whole != known[index].1 || table.select.order_by.is_some() || table.select.limit.is_some())
+                && (classes(&whole) != classes(&known[index].1)
+                    || table.select.order_by.is_some()
+                    || table.select.limit.is_some())
             {
                 return Err("it has no exact translation of this recursive query".into());
             }
@@ -79,7 +82,7 @@ impl Scope<'_> {
         };
         let rows = if role == Role::Scalar { rows.min(1) } else { rows };
         let is_limited = (rows, offset) != (NO_LIMIT, 0);
-        if self.is_exact() {
+        if self.is_routed() {
             order.is_total |= role == Role::Exists;
             let sql = if is_limited { order.limit_exactly(&sql, rows, offset) } else { sql };
             return Ok(Relation { sql: sql!("({sql})"), columns, order });
@@ -157,7 +160,7 @@ impl Scope<'_> {
                 && !aggregates.is_extreme_ambiguous.get()
                 && !aggregates.has_window.get()
                 && columns.iter().any(is_extreme);
-            let extreme = aggregates.extreme.take().filter(|_| is_decisive || !self.is_exact());
+            let extreme = aggregates.extreme.take().filter(|_| is_decisive || !self.is_routed());
             let grouping = Grouping { keys, order: extreme.unwrap_or_default() };
             (results, order, tail) = output(&Scope { grouping: Some(&grouping), ..rows })?;
             if group_by.is_some() {
@@ -191,7 +194,7 @@ impl Scope<'_> {
                 None => {}
             }
         }
-        order.is_total |= self.is_exact() && sorts_by_all(&order, &results);
+        order.is_total |= self.is_routed() && sorts_by_all(&order, &results);
         if role != Role::Outermost {
             results.iter_mut().for_each(|result| result.value.allow_materialization());
         }
@@ -214,7 +217,7 @@ impl Scope<'_> {
             !order.keys.iter().all(is_selected),
             "it orders distinct rows by a value that it does not select",
         )?;
-        if self.is_exact() {
+        if self.is_routed() {
             return Ok("DISTINCT ".into());
         }
         Ok(sql!("DISTINCT ON ({}) ", list(&*results, |result| result.value.sort_key())?))
@@ -231,12 +234,12 @@ impl Scope<'_> {
                 ResultColumn::Star => None,
                 ResultColumn::TableStar(table) => Some(unquote(table.0)),
                 ResultColumn::Expr(expression, alias) => {
-                    let value = self.value(expression)?;
-                    let is_predicate = value.class == Class::Boolean && value.collation.is_none() && !self.is_exact();
+                    let value = self.result(expression)?;
+                    let is_predicate = value.class == Class::Boolean && value.collation.is_none() && !self.is_routed();
                     let declared = self
                         .columns
                         .iter()
-                        .find(|column| !column.is_hidden && column.value == value)
+                        .find(|column| is_column(expression) && !column.is_hidden && column.value.sql == value.sql)
                         .map(|column| column.name.clone());
                     let name = alias
                         .as_ref()
@@ -248,14 +251,18 @@ impl Scope<'_> {
                 }
             };
             for column in self.columns.iter().filter(|column| !column.is_hidden && column.is_in(table.as_deref())) {
-                // A routed subquery may select a column that the mirror lacks, if nothing reads it.
-                let is_lacking = self.is_exact() && column.readable().is_err();
+                // A subquery may select a column that the mirror lacks, if nothing reads it.
+                let is_lacking = column.readable().is_err();
                 let value = if is_lacking { Value::new(column.value.class, "NULL") } else { self.read(column)? };
                 results.push(Column::new(&column.name, value));
             }
         }
         Ok(results)
     }
+}
+
+fn classes(relation: &Outcome<Relation>) -> Vec<Class> {
+    relation.iter().flat_map(|relation| &relation.columns).map(|column| column.value.class).collect()
 }
 
 fn is_extreme(column: &ResultColumn<'_>) -> bool {
@@ -298,15 +305,13 @@ fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation, kee
             }
             list.push(sql!("{} AS {}", part.as_class(class), part.sql));
         }
-        if value.is_exact {
-            merge_properties(value, &other.value)?;
-        }
+        merge_properties(value, &other.value)?;
         if class.is_text()
             && value.collated(Class::Text, value.collation.as_ref())
                 != value.collated(Class::Text, other.value.collation.as_ref())
         {
             // The collation that SQLite applies to such a column depends on its query plan.
-            if value.is_exact {
+            if value.is_routed {
                 return Err(Untranslatable(format!("the parts of its {operator} have different collations")));
             }
             value.class = Class::Unknown;
@@ -378,7 +383,7 @@ fn result_of(term: &Expr<'_>, results: &[Column], is_alias: impl Fn(&str) -> boo
 }
 
 /// SQLite names a result without an alias after its column, or else after its text as written.
-fn name_of(expression: &Expr<'_>, statement: &str) -> String {
+pub fn name_of(expression: &Expr<'_>, statement: &str) -> String {
     match expression {
         Expr::Id(name) => unquote(name.0),
         Expr::Qualified(_, name) | Expr::DoublyQualified(_, _, name) => unquote(name.0),
@@ -389,5 +394,13 @@ fn name_of(expression: &Expr<'_>, statement: &str) -> String {
             let start = written.windows(wanted.len()).position(|window| window.eq_ignore_ascii_case(&wanted));
             start.map_or(printed, |start| statement[offsets[start]..=offsets[start + wanted.len() - 1]].to_string())
         }
+    }
+}
+
+/// Returns whether `expression` is a column reference, with or without parentheses.
+fn is_column(expression: &Expr<'_>) -> bool {
+    match expression {
+        Expr::Parenthesized(inner) => inner.iter().all(is_column),
+        _ => matches!(expression, Expr::Id(_) | Expr::Qualified(..) | Expr::DoublyQualified(..)),
     }
 }

@@ -198,13 +198,13 @@ impl<'a> Scope<'a> {
         Scope { outer: Some(self), columns, catalog: self.catalog, routed: self.routed, ..empty }
     }
 
-    pub fn is_exact(&self) -> bool {
+    pub fn is_routed(&self) -> bool {
         self.routed.is_some()
     }
 
     /// Refuses a routed query for `reason` if `condition` holds.
     pub fn refuse_if(&self, condition: bool, reason: &str) -> Outcome<()> {
-        if self.is_exact() && condition { Err(reason.into()) } else { Ok(()) }
+        if self.is_routed() && condition { Err(reason.into()) } else { Ok(()) }
     }
 
     /// Returns true if the connection has its own function with this lower-case name.
@@ -230,9 +230,9 @@ impl<'a> Scope<'a> {
     }
 
     pub fn read(&self, column: &Column) -> Outcome<Value> {
-        let (name, value) = (&column.name, column.readable()?);
+        let (name, value) = (&column.name, &Value { is_routed: self.is_routed(), ..column.readable()?.clone() });
         match self.grouping.filter(|grouping| !grouping.keys.contains(&value.sql)) {
-            Some(Grouping { order, .. }) if self.is_exact() => {
+            Some(Grouping { order, .. }) if self.is_routed() => {
                 Ok(Value { sql: guard::uniform(&value.sql, name, order), ..value.clone().without_flag() })
             }
             Some(Grouping { order, .. }) => Ok(Value { sql: sql!("first({}{order})", value.sql), ..value.clone() }),

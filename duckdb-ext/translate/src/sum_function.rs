@@ -1,4 +1,4 @@
-//! Translates `sum`, `total` and `avg` of a routed query, with SQLite's result to the last bit.
+//! Translates `sum`, `total` and `avg`. A routed query gets SQLite's result to the last bit.
 
 use maniac_model::sql::{Sql, sql};
 
@@ -28,7 +28,11 @@ impl Aggregation {
     /// Translates the function `name` of a number. `sum` is an integer if all its inputs are.
     pub fn sum(&self, name: &str, x: &Value) -> Outcome<Value> {
         let x = x.number()?;
-        let total = if x.class == Class::Integer { self.of_integers(&x.sql) } else { self.of_reals(&x.sql) };
+        let total = match x.class {
+            _ if !x.is_routed => self.call(&"sum".into(), &x.real()?),
+            Class::Integer => self.of_integers(&x.sql),
+            _ => self.of_reals(&x.sql),
+        };
         let count = self.call(&"count".into(), &x.sql);
         Ok(match name {
             "total" => Value::new(Class::Real, sql!("coalesce({total}, 0)")),
@@ -38,7 +42,7 @@ impl Aggregation {
                 // The minimum is 0 if any input is a real, and otherwise 1 if any is unknown.
                 let rank = sql!("CASE WHEN {} IS NOT NULL THEN coalesce(2 * CAST({is_integer} AS INT), 1) END", x.sql);
                 let flag = || sql!("(nullif({}, 1) = 2)", self.call(&"min".into(), &rank));
-                Value::new(x.class, sql!("CASE WHEN {count} > 0 THEN {total} END")).with_flag(true, flag)
+                Value::new(x.class, sql!("CASE WHEN {count} > 0 THEN {total} END")).with_flag(flag)
             }
         })
     }

@@ -1,47 +1,109 @@
 //! Describes a mirror's table with the columns that it has in SQLite.
 
-use maniac_model::schema::{ColumnType, MirrorTable};
-use maniac_model::sql::ident;
+use maniac_model::schema::{ColumnProfile, ColumnType, MirrorColumn, MirrorTable, Representation};
+use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sqlite_format::{Affinity, Generated, Table};
 
+use crate::error::Outcome;
 use crate::scope::{Column, Relation};
-use crate::value::{Class, Value};
+use crate::value::{Class, Storage, Value};
 
-/// Describes an unmapped mirror table with the mirror's types, given its definition in SQLite.
-pub fn relation_of(table: &MirrorTable, definition: &Table) -> Relation {
-    use ColumnType as T;
-    let columns = columns_of(table, definition, |index, affinity| {
-        let class = match (table.columns[index].column_type, affinity) {
-            (T::Boolean, _) => Class::Boolean,
-            (T::BigInt, _) => Class::Integer,
-            (T::Double, Affinity::Real) => Class::Real,
-            (T::Double | T::Decimal { .. } | T::HugeInt, _) => Class::Numeric,
-            (T::Varchar, Affinity::Text) => Class::Text,
-            (T::Varchar | T::Untyped | T::Json | T::Wkb | T::Vector(_), _) => Class::Unknown,
-            (other, _) => Class::Ordered(other),
-        };
-        Value::new(class, ident(&table.columns[index].name))
-    });
-    Relation::new(ident(&table.name), columns)
+/// What is known about the values that a mirrored column has in SQLite.
+pub enum ColumnFacts {
+    /// Only their types in SQLite and in the mirror are known.
+    Declared,
+    /// They all have this representation.
+    Stored(Representation),
+    /// The mirror has NULL in place of some.
+    HasRejects,
+    /// They cannot be recovered from the mirror.
+    Inexact,
 }
 
-/// Returns the declared columns and the names of the rowid. `value` gets an index into the
-/// mirror's columns.
-pub fn columns_of(table: &MirrorTable, definition: &Table, value: impl Fn(usize, Affinity) -> Value) -> Vec<Column> {
-    let (mut stored, missing) = ((0..table.columns.len()).rev(), || Value::new(Class::Missing, ""));
-    let declared = definition.columns.iter().rev().map(|column| {
-        let index = (column.generated != Generated::Virtual).then(|| stored.next()).flatten();
-        let value = index.map_or_else(missing, |index| value(index, column.affinity));
+impl From<&ColumnProfile> for ColumnFacts {
+    fn from(profile: &ColumnProfile) -> ColumnFacts {
+        profile.representation().map_or(ColumnFacts::Inexact, ColumnFacts::Stored)
+    }
+}
+
+/// Describes the unmapped mirror table `name`. `facts` gets the index of each of its columns, and
+/// whether the types leave SQLite's values ambiguous.
+///
+/// # Errors
+/// Returns the error of `facts`.
+pub fn relation_of(
+    name: &Sql,
+    table: &MirrorTable,
+    definition: &Table,
+    facts: impl Fn(usize, bool) -> Outcome<ColumnFacts>,
+) -> Outcome<Relation> {
+    let stored = definition.columns.iter().filter(|column| column.generated != Generated::Virtual);
+    // A table without a declared key has its rowid first.
+    let first = table.columns.len().saturating_sub(stored.clone().count());
+    let affinities = std::iter::repeat_n(Affinity::Integer, first).chain(stored.map(|column| column.affinity));
+    let (mut values, mut list) = (Vec::new(), Vec::new());
+    for (index, (column, affinity)) in table.columns.iter().zip(affinities).enumerate() {
+        let declared = declared_value(column, affinity);
+        let is_ambiguous =
+            matches!(declared.class, Class::Unknown | Class::Ordered(_)) && column.column_type != ColumnType::Blob;
+        let value = match facts(index, is_ambiguous)? {
+            ColumnFacts::Declared => declared,
+            ColumnFacts::Stored(representation) => recovered_value(column, representation),
+            ColumnFacts::HasRejects => Value { class: Class::Incomplete, ..declared },
+            ColumnFacts::Inexact => Value::new(Class::Inexact, "NULL"),
+        };
+        list.push(sql!("{} AS c{index}", value.sql));
+        values.push(Value { sql: sql!("c{index}"), affinity: Some(affinity), ..value });
+    }
+    let missing = || Value::new(Class::Missing, "");
+    let rowid = table.key.first().filter(|_| table.key_is_rowid).map_or_else(missing, |key| values[*key].clone());
+    let mut values = values.into_iter().skip(first);
+    let declared = definition.columns.iter().map(|column| {
+        let value = (column.generated != Generated::Virtual).then(|| values.next()).flatten().unwrap_or_else(missing);
         Column::new(&column.name, Value { collation: Some(column.collation.clone()), ..value })
     });
     let mut columns: Vec<Column> = declared.collect();
-    columns.reverse();
-    let rowid =
-        table.key.first().filter(|_| table.key_is_rowid).map_or_else(missing, |key| value(*key, Affinity::Integer));
     for name in ["rowid", "oid", "_rowid_"] {
         if !definition.without_rowid && !columns.iter().any(|column| column.is_named(name)) {
             columns.push(Column { is_hidden: true, ..Column::new(name, rowid.clone()) });
         }
     }
-    columns
+    Ok(Relation::new(sql!("(SELECT {} FROM {name})", list.iter().joined(", ")), columns))
+}
+
+/// Returns the column with the mirror's type.
+fn declared_value(column: &MirrorColumn, affinity: Affinity) -> Value {
+    use ColumnType as T;
+    let class = match (column.column_type, affinity) {
+        (T::Boolean, _) => Class::Boolean,
+        (T::BigInt, _) => Class::Integer,
+        (T::Double, Affinity::Real) => Class::Real,
+        (T::Double | T::Decimal { .. } | T::HugeInt, _) => Class::Numeric,
+        (T::Varchar, Affinity::Text) => Class::Text,
+        (T::Varchar | T::Untyped | T::Json | T::Wkb | T::Vector(_), _) => Class::Unknown,
+        _ if column.has_numeric_times => Class::Unknown,
+        (other, _) => Class::Ordered(other),
+    };
+    // These affinities store each whole number as an integer.
+    let storage =
+        if matches!(affinity, Affinity::Integer | Affinity::Numeric) { Storage::ByValue } else { Storage::Unknown };
+    Value { storage, ..Value::new(class, ident(&column.name)) }
+}
+
+/// Returns the column with SQLite's values.
+fn recovered_value(column: &MirrorColumn, representation: Representation) -> Value {
+    let stored = ident(&column.name);
+    let cast =
+        |class, to| (class, if column.column_type == to { stored.clone() } else { sql!("CAST({stored} AS {to})") });
+    let (class, sql) = match representation {
+        Representation::Text => cast(Class::Text, ColumnType::Varchar),
+        Representation::Integer => cast(Class::Integer, ColumnType::BigInt),
+        Representation::Real => cast(Class::Real, ColumnType::Double),
+        Representation::Numeric => cast(Class::Numeric, ColumnType::Double),
+        Representation::Blob => (Class::Ordered(ColumnType::Blob), stored),
+        Representation::Time(format) => (Class::Time(format), stored),
+        Representation::Instant => (Class::Instant, stored),
+        Representation::UnixSeconds => (Class::Integer, sql!("epoch_us({stored}) // 1000000")),
+    };
+    Value { storage: Storage::ByValue, ..Value::new(class, sql) }
 }

@@ -3,6 +3,7 @@
 
 use maniac_model::schema::{ColumnProfile, MirrorTable, Names};
 use maniac_model::source::{SourceColumn, SourceTable, Value};
+use maniac_model::sql::ident;
 use maniac_route::protocol::{Cell, MAX_ROWS, Query};
 use maniac_sqlite_format::{Encoding, Schema, SchemaRow};
 
@@ -26,8 +27,9 @@ fn table() -> (Schema, MirrorTable) {
 
 fn view(query: &str) -> Outcome<String> {
     let (schema, table) = table();
-    let catalog = |name: &str| Ok(relation_of(&table, schema.table(name).ok_or("no such table")?));
-    Ok(translate("v", &format!("CREATE VIEW v AS {query}"), &catalog)?.query.to_string())
+    let tables = |definition: &_| relation_of(&ident("t"), &table, definition, |_, _| Ok(ColumnFacts::Declared));
+    let query = translate(&format!("CREATE VIEW v AS {query}"), &schema, &tables, true)?.to_string();
+    Ok((0..).zip(COLUMNS).fold(query, |query, (index, (name, _))| query.replace(&format!("_maniac_1.c{index}"), name)))
 }
 
 /// Translates a query of a connection that has bound `?1` and has replaced `upper`.
@@ -40,13 +42,14 @@ fn routed(sql: &str) -> Outcome<RoutedQuery> {
     }
     let (parameters, custom_functions) = (vec![Value::text("it's").into()], vec!["upper".into()]);
     let query = Query { sql: sql.into(), parameters, custom_functions, ..Query::default() };
-    RoutedQuery::new(&query, &schema, &|definition| Ok(exact_relation(&ident("t"), &table, definition, &profiles)))
+    RoutedQuery::new(&query, &schema, &|definition| {
+        relation_of(&ident("t"), &table, definition, |index, _| Ok((&profiles[index]).into()))
+    })
 }
 
 #[test]
 fn a_view_keeps_the_names_of_its_columns() {
-    let expected = r#"SELECT c0 AS "id" FROM (SELECT _maniac_1."id" AS c0 FROM "t" AS _maniac_1)"#;
-    assert_eq!(view("SELECT rowid FROM t").unwrap(), expected);
+    assert!(view("SELECT rowid FROM t").unwrap().starts_with(r#"SELECT c0 AS "id" FROM (SELECT id AS c0 FROM"#));
     assert!(view("SELECT i+  1 FROM t").unwrap().starts_with(r#"SELECT c0 AS "i+  1" FROM"#));
 }
 
@@ -66,7 +69,7 @@ fn a_view_keeps_its_meaning_where_the_dialects_differ() {
         ("SELECT i FROM t ORDER BY r LIMIT 3, 90", "ORDER BY s0 ASC NULLS FIRST LIMIT 90 OFFSET 3"),
         ("SELECT i FROM t EXCEPT SELECT id FROM t", ") EXCEPT SELECT c0"),
     ] {
-        let translation = view(query).unwrap().replace("_maniac_1.", "").replace('"', "");
+        let translation = view(query).unwrap();
         assert!(translation.contains(expected), "{query}: {translation}");
     }
 }
@@ -74,12 +77,16 @@ fn a_view_keeps_its_meaning_where_the_dialects_differ() {
 #[test]
 fn a_view_is_refused_with_the_reason() {
     for (query, reason) in [
-        ("SELECT s = 1 FROM t", "it combines a text with an integer"),
+        ("SELECT s = i FROM t", "it combines a text with an integer"),
         ("SELECT mixed = 1 FROM t", "it combines a value of no fixed type with an integer"),
-        ("SELECT n / 2 FROM t", "it divides a number that may be an integer or a real: cast an operand to REAL"),
+        (
+            "SELECT max(i, r) / 2 FROM t",
+            "it divides a number that may be an integer or a real: cast an operand to REAL",
+        ),
         ("SELECT random()", "it has no exact translation of this call of random()"),
         ("SELECT x FROM t", "it reads the column x, which does not exist"),
-        ("SELECT 1 FROM u", "no such table"),
+        ("SELECT 1 FROM u", "it reads u, which the mirror does not have"),
+        ("SELECT s ->> 'a' FROM t", "it needs functions of the extension, which the readers of a lake may lack"),
         ("SELECT i FROM t, t AS o", "the column name i is ambiguous"),
         ("SELECT 1 FROM t WHERE s = 'a' COLLATE mine", "it uses the application's collation mine"),
         ("SELECT 1 FROM json_each('[]')", "it reads json_each(), which is no table of the mirror"),

@@ -29,7 +29,8 @@ pub enum Class {
     Instant,
     /// A number or a text from a JSON document, which DuckDB holds as a tagged text.
     Json,
-    /// A type whose values can only be compared with each other, such as a timestamp.
+    /// A type whose values can only be compared with each other, such as a UUID. A timestamp of
+    /// unknown format cannot be compared, because SQLite compares its text.
     Ordered(ColumnType),
     /// The mirror has not kept the storage class, as in a column without a type.
     Unknown,
@@ -37,6 +38,8 @@ pub enum Class {
     Missing,
     /// SQLite's values cannot be recovered from the mirror's column.
     Inexact,
+    /// The mirror has NULL in place of rejected values, so a view can only select the column.
+    Incomplete,
 }
 
 impl Class {
@@ -74,15 +77,16 @@ impl Class {
             Class::Real => "a real".into(),
             Class::Numeric => "a number that may be an integer or a real".into(),
             Class::Text | Class::Time(_) => "a text".into(),
-            Class::Instant => "a time whose column mixes formats".into(),
+            Class::Instant | Class::Ordered(ColumnType::Timestamp) => "a time whose column mixes formats".into(),
             Class::Json => "a value from JSON".into(),
             Class::Ordered(column_type) => format!("a {column_type}"),
             Class::Unknown | Class::Missing | Class::Inexact => "a value of no fixed type".into(),
+            Class::Incomplete => "a column with rejected values".into(),
         }
     }
 }
 
-/// Distinguishes the integers from the reals in an exact value of the class `Numeric`.
+/// Distinguishes the integers from the reals in a value of the class `Numeric`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Storage {
     /// A whole number may be either.
@@ -103,8 +107,8 @@ pub struct Value {
     pub has_collate_clause: bool,
     /// The value of a literal or a parameter.
     pub constant: Option<Constant>,
-    /// True in a routed query. The remaining fields are meaningful only there.
-    pub is_exact: bool,
+    /// True in a routed query, in which a `Numeric` is a DOUBLE and the extension is loaded.
+    pub is_routed: bool,
     pub affinity: Option<Affinity>,
     pub storage: Storage,
 }
@@ -117,7 +121,7 @@ impl Value {
             collation: None,
             has_collate_clause: false,
             constant: None,
-            is_exact: false,
+            is_routed: false,
             affinity: None,
             storage: Storage::Unknown,
         }
@@ -162,7 +166,7 @@ impl Value {
 
     /// Returns an expression that is an integer in the same rows as this one.
     pub fn derived(&self, class: Class, sql: Sql) -> Value {
-        Value { is_exact: self.is_exact, storage: self.storage.clone(), ..Value::new(class, sql) }
+        Value { is_routed: self.is_routed, storage: self.storage.clone(), ..Value::new(class, sql) }
     }
 
     /// Describes the value as read from another row or query, where its flag does not apply.
@@ -183,8 +187,8 @@ impl Value {
     }
 
     /// Sets the expression that is true for integers, if the value needs one.
-    pub fn with_flag(self, is_exact: bool, flag: impl FnOnce() -> Sql) -> Value {
-        if is_exact && self.class == Class::Numeric { Value { storage: Storage::Flag(flag()), ..self } } else { self }
+    pub fn with_flag(self, flag: impl FnOnce() -> Sql) -> Value {
+        if self.class == Class::Numeric { Value { storage: Storage::Flag(flag()), ..self } } else { self }
     }
 
     /// Returns an expression that is true if a number is an integer, and NULL if that is unknown.
@@ -214,8 +218,8 @@ impl Value {
         match (self.class, class) {
             (Class::Json, Class::Real | Class::Numeric) => sql!("{}({})", json::NUMBER, self.tagged()),
             (Class::Json, Class::Text) => sql!("{}({})", json::TEXT, self.tagged()),
-            (Class::Numeric, _) if self.is_exact => self.sql.clone(),
-            (Class::Integer, Class::Numeric) if self.is_exact => guard::exact_in_double(&cast("DOUBLE")),
+            (Class::Numeric, _) if self.is_routed => self.sql.clone(),
+            (Class::Integer, Class::Numeric) if self.is_routed => guard::exact_in_double(&cast("DOUBLE")),
             (own, Class::Real | Class::Numeric) if own != Class::Real => cast("DOUBLE"),
             (Class::Time(format), Class::Text) => format.format(&self.sql),
             (own, Class::Integer) if own != class => cast("BIGINT"),
@@ -227,9 +231,7 @@ impl Value {
     /// Returns the value as a BIGINT or a DOUBLE.
     pub fn number(&self) -> Outcome<Value> {
         if self.class == Class::Json {
-            return Ok(self
-                .derived(Class::Numeric, self.as_class(Class::Numeric))
-                .with_flag(true, || self.is_integer()));
+            return Ok(self.derived(Class::Numeric, self.as_class(Class::Numeric)).with_flag(|| self.is_integer()));
         }
         let class = if self.class.is_integer() { Class::Integer } else { self.class };
         self.require(class.is_number(), "a number").map(|()| self.derived(class, self.as_class(class)))
@@ -266,11 +268,12 @@ impl Value {
     pub fn collated(&self, class: Class, collation: Option<&Collation>) -> Outcome<Sql> {
         let sql = self.as_class(class);
         match (class, collation) {
-            (Class::Unknown | Class::Missing | Class::Inexact | Class::Instant, _)
+            (Class::Unknown | Class::Missing | Class::Inexact | Class::Incomplete | Class::Instant, _)
+            | (Class::Ordered(ColumnType::Timestamp), _)
             | (Class::Json, Some(Collation::NoCase | Collation::Rtrim | Collation::Other(_))) => {
                 Err(Untranslatable(format!("it compares {}", class.describe())))
             }
-            (Class::Text, Some(Collation::NoCase)) => Ok(ascii_lower(&sql, self.is_exact)),
+            (Class::Text, Some(Collation::NoCase)) => Ok(ascii_lower(&sql, self.is_routed)),
             (Class::Text, Some(Collation::Rtrim)) => Ok(sql!("rtrim({sql}, ' ')")),
             (Class::Text | Class::Time(_), Some(Collation::Other(name))) => {
                 Err(Untranslatable(format!("it uses the application's collation {name}")))
@@ -357,6 +360,7 @@ impl Value {
         // Only the first time that reaches the constant can have spellings on both sides of it.
         let reaches_fraction = constant.len() + usize::from(!matches!(sign, "<" | ">=")) > "YYYY-MM-DD HH:MM:SS".len();
         Some(match self.class == Class::Instant && reaches_fraction {
+            true if !self.is_routed => return None,
             true => {
                 guard::unless(&sql!("{time} = {}", start()), "a comparison depends on the format of a time", &range)
             }
@@ -399,7 +403,7 @@ pub fn choice(conditions: &[Sql], results: &[Value]) -> Outcome<Value> {
         sql!("CASE {} END", branches.joined(" "))
     };
     let value = Value::new(class, case(&|result| result.as_class(class)));
-    Ok(value.with_flag(results[0].is_exact, || case(&Value::is_integer)))
+    Ok(value.with_flag(|| case(&Value::is_integer)))
 }
 
 /// Translates each item, and joins the results with commas.

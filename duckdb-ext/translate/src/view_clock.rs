@@ -1,24 +1,19 @@
-//! Computes `'now'` and its modifiers in plain SQL, because a view must work without the extension.
+//! Computes `'now'` and modifiers in plain SQL, so that a view works without the extension.
 
-use maniac_model::sql::{Sql, literal, sql};
+use maniac_model::sql::{Sql, sql};
 
 use crate::guard;
-use crate::value::Value;
 
 /// Each modifier multiplies the length of the translation.
 const MAX_BYTES: usize = 64 << 10;
 
-/// Returns the current TIMESTAMP in whole seconds, after constant modifiers.
-pub fn now(modifiers: &[Value]) -> Option<Sql> {
-    let now = Sql::new("make_timestamp(epoch_us(now()) // 1000000 * 1000000)");
-    modifiers
-        .iter()
-        .try_fold(now, |time, step| modified(&time, step.constant_text()?).filter(|sql| sql.len() <= MAX_BYTES))
-}
+/// The current TIMESTAMP in whole milliseconds.
+pub const NOW: &str = "make_timestamp(epoch_ms(now()) * 1000)";
 
-fn modified(time: &Sql, modifier: &str) -> Option<Sql> {
-    if let Some(unit @ ("day" | "month" | "year")) = modifier.strip_prefix("start of ") {
-        return Some(sql!("date_trunc({}, {time})", literal(unit)));
+/// Applies the modifiers that `runtime::time::modify` knows.
+pub fn modified(time: &Sql, modifier: &str) -> Option<Sql> {
+    if time.len() > MAX_BYTES {
+        return None;
     }
     let (count, unit) = modifier.split_once(' ')?;
     if let ("weekday", &[day @ b'0'..=b'6']) = (count, unit.as_bytes()) {

@@ -56,3 +56,17 @@ impl StoreId {
         [(self.0 >> 64) as u64, self.0 as u64]
     }
 }
+
+/// Whether the history of a branch contains a commit that a consumer has read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// It contains the commit.
+    Present,
+    /// The entries that would tell have been pruned.
+    Unknown,
+    /// It lacks the commit, as after a restore.
+    Absent {
+        /// The last version that both histories are known to share.
+        common: Version,
+    },
+}

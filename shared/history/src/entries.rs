@@ -136,7 +136,7 @@ impl Entries {
             version: head,
             branch: self.branch,
             base: self.after,
-            time_ms: self.store.last_time_ms(),
+            time_ms: crate::commit_time(&self.store, self.branch, head)?.unwrap_or(self.store.last_time_ms()),
             kind: EntryKind::Transaction,
             is_resync: false,
             fast_forward: false,

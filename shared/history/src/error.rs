@@ -22,6 +22,9 @@ pub enum HistoryError {
     /// Two snapshots could not be compared.
     #[error("the changes of version {version} cannot be derived: {source}")]
     Diff { version: Version, source: DiffError },
+    /// The name that a consumer has opened now means another branch, or none.
+    #[error("the branch {was} has been renamed to {now}")]
+    Renamed { was: String, now: String },
     /// A range of versions ends before it starts.
     #[error("the range {from} to {to} runs backwards: give the older version first")]
     Backwards { from: Version, to: Version },
@@ -92,6 +95,7 @@ impl HistoryError {
             HistoryError::Schema { source, .. } => source.kind(),
             HistoryError::Diff { source, .. } => source.kind(),
             HistoryError::BadPoint { .. } | HistoryError::NoSuchTable { .. } => Kind::NotFound,
+            HistoryError::Renamed { .. } => Kind::NotFound,
             HistoryError::Backwards { .. } => Kind::Input,
         }
     }

@@ -2,6 +2,7 @@
 
 #![warn(missing_docs)]
 
+mod bookmark;
 mod changeset;
 mod coalesce;
 mod compare;
@@ -27,6 +28,7 @@ mod schemas;
 pub mod settings;
 mod span;
 
+pub use bookmark::{Bookmark, commit_time, named_head};
 pub use changeset::changeset;
 pub use coalesce::{Backlog, CoalesceFilter};
 pub use difference::{difference, difference_in_pieces, difference_rows, sound_difference};

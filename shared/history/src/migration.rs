@@ -7,13 +7,44 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Value, Version};
-use maniac_store::{Snapshot, Store, StoreError};
+use maniac_store::{Branch, RESERVED_PREFIX, Snapshot, Store, StoreError, VersionRef};
 
 use crate::HistoryError;
 use crate::rows::each_row;
 use crate::schemas::sound_schema_of;
 
-const STATE_PREFIX: &str = "maniac/migration-state/";
+/// The purpose of a migration's branch, whose parent is the branch that is migrated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// Holds the record.
+    State,
+    /// Runs the script. The tag of the same name keeps the newest replayed version of the source.
+    Work,
+    /// Prepares a rollback.
+    Undo,
+}
+
+impl Role {
+    fn prefix(self) -> &'static str {
+        match self {
+            Role::State => "migration-state/",
+            Role::Work => "migration/",
+            Role::Undo => "migration-undo/",
+        }
+    }
+
+    /// Returns the name of the migration, if the branch has this role in one.
+    pub fn migration_of(self, branch: &str) -> Option<&str> {
+        let scoped = branch.strip_prefix(RESERVED_PREFIX)?;
+        scoped.trim_start_matches(|c: char| c.is_ascii_digit() || c == '/').strip_prefix(self.prefix())
+    }
+
+    /// Returns the name of a migration's branch with this role.
+    pub fn branch(self, scope: Option<BranchId>, name: &str) -> String {
+        let scope = scope.map(|source| format!("{}/", source.0)).unwrap_or_default();
+        format!("{RESERVED_PREFIX}{scope}{}{name}", self.prefix())
+    }
+}
 
 /// The states of a migration, in the order in which it passes through them.
 #[allow(missing_docs, reason = "docs/migrations.md describes the states")]
@@ -53,6 +84,8 @@ pub struct Record {
     pub name: String,
     /// The branch that is migrated.
     pub source: BranchId,
+    /// True if the names of its branches include the id of the source.
+    pub is_scoped: bool,
     /// The SQL script.
     pub script: String,
     /// The last state that was saved.
@@ -70,24 +103,33 @@ pub struct Record {
 }
 
 impl Record {
-    /// Returns the names of the store's migrations.
-    pub fn names(store: &Arc<Store>) -> Result<Vec<String>, HistoryError> {
-        let branches = store.refs().branches()?.into_iter();
-        Ok(branches.filter_map(|branch| Some(branch.name.strip_prefix(STATE_PREFIX)?.to_owned())).collect())
+    /// Returns the migrations of all branches.
+    pub fn all(store: &Arc<Store>) -> Result<Vec<Record>, HistoryError> {
+        store.refs().all_branches()?.iter().filter_map(|branch| Record::of_branch(store, branch).transpose()).collect()
     }
 
-    /// Returns `None` if there is no such migration, or its creation was interrupted.
-    pub fn read(store: &Arc<Store>, name: &str) -> Result<Option<Record>, HistoryError> {
-        let Some(branch) = find_branch(store, &format!("{STATE_PREFIX}{name}"))?.filter(|branch| branch.commits > 0)
-        else {
+    /// Returns `None` if `source` has no such migration, or its creation was interrupted.
+    pub fn read(store: &Arc<Store>, source: BranchId, name: &str) -> Result<Option<Record>, HistoryError> {
+        for scope in [None, Some(source)] {
+            let branch = find_branch(store, &Role::State.branch(scope, name))?;
+            if let Some(branch) = branch.filter(|branch| branch.parent == Some(source)) {
+                return Record::of_branch(store, &branch);
+            }
+        }
+        Ok(None)
+    }
+
+    fn of_branch(store: &Arc<Store>, branch: &Branch) -> Result<Option<Record>, HistoryError> {
+        let Some(name) = Role::State.migration_of(&branch.name).filter(|_| branch.commits > 0) else {
             return Ok(None);
         };
+        let is_scoped = branch.name != Role::State.branch(None, name);
         let snapshot = store.newest_snapshot(branch.id)?.1;
         let mut found = None;
         if let Some(table) = sound_schema_of(&snapshot)?.table("maniac_migration") {
-            each_row(&snapshot, table, &mut |_, values| found = Record::of_row(store, name, &values))?;
+            each_row(&snapshot, table, &mut |_, values| found = Record::of_row(store, name, is_scoped, &values))?;
         }
-        let mut record = found.ok_or(HistoryError::MigrationRecord { branch: branch.name })?;
+        let mut record = found.ok_or_else(|| HistoryError::MigrationRecord { branch: branch.name.clone() })?;
         // The process may have ended between the switch and its record.
         if record.state == State::Cutover && record.cutover_version()?.is_some() {
             record.state = State::Completed;
@@ -95,7 +137,7 @@ impl Record {
         Ok(Some(record))
     }
 
-    fn of_row(store: &Arc<Store>, name: &str, values: &[Value<'_>]) -> Option<Record> {
+    fn of_row(store: &Arc<Store>, name: &str, is_scoped: bool, values: &[Value<'_>]) -> Option<Record> {
         // The record of an older release ends after the error.
         let [_, source, script, state, percent, error, more @ ..] = values else { return None };
         let text = |value: &Value<'_>| value.as_str().map(str::to_owned);
@@ -104,6 +146,7 @@ impl Record {
             store: store.clone(),
             name: name.to_owned(),
             source: BranchId(source.as_integer()?.try_into().ok()?),
+            is_scoped,
             script: text(script)?,
             state: State::NAMES.into_iter().find(|(_, name)| *name == state).map_or(State::Failed, |(state, _)| state),
             percent: percent.as_integer()?.try_into().ok()?,
@@ -114,25 +157,21 @@ impl Record {
         })
     }
 
-    /// Returns the name of the branch that holds the record.
-    pub fn state_branch(name: &str) -> String {
-        format!("{STATE_PREFIX}{name}")
+    /// Returns the name of one of the migration's branches.
+    pub fn branch(&self, role: Role) -> String {
+        role.branch(self.is_scoped.then_some(self.source), &self.name)
     }
 
-    /// Returns the name of the branch on which the script runs. The tag of this name keeps the
-    /// newest replayed version of the source.
-    pub fn work_branch(name: &str) -> String {
-        format!("maniac/migration/{name}")
-    }
-
-    /// Returns the name of the branch on which a rollback is prepared.
-    pub fn undo_branch(name: &str) -> String {
-        format!("maniac/migration-undo/{name}")
+    /// Returns the content before and after the cutover, if the migration is completed.
+    pub fn around_cutover(&self) -> Result<Option<[Snapshot; 2]>, HistoryError> {
+        let Some(after) = self.migrated()?.filter(|_| self.state == State::Completed) else { return Ok(None) };
+        let before = self.store.refs().resolve(self.source, VersionRef::Tag(self.branch(Role::Work)))?;
+        Ok(Some([self.store.snapshot(self.source, before)?, after]))
     }
 
     /// Returns the head of the work branch, if the script has committed there.
     pub fn migrated(&self) -> Result<Option<Snapshot>, HistoryError> {
-        self.head_of(&Record::work_branch(&self.name))
+        self.head_of(&self.branch(Role::Work))
     }
 
     /// Returns the head of a branch that exists and has commits of its own.
@@ -163,7 +202,7 @@ impl Record {
 }
 
 /// Returns the branch with this name, if there is one.
-pub fn find_branch(store: &Arc<Store>, name: &str) -> Result<Option<maniac_store::Branch>, HistoryError> {
+pub fn find_branch(store: &Arc<Store>, name: &str) -> Result<Option<Branch>, HistoryError> {
     match store.refs().branch(name) {
         Err(StoreError::NoSuchBranch { .. }) => Ok(None),
         branch => Ok(Some(branch?)),

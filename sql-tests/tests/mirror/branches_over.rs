@@ -21,9 +21,6 @@ const STORE: &str = "file:shop.maniac?vfs=maniac";
 /// Branches and the schemas of their mirrors.
 const BRANCHES: [(&str, &str); 2] = [("main", "shop"), ("side", "shop__side")];
 
-/// The maximum number of consecutive transient errors of a reader.
-const MAX_RETRIES: usize = 3;
-
 struct Case {
     dice: Dice,
     historian: Historian,
@@ -38,7 +35,6 @@ struct Case {
     /// What attaches the lake, and makes it the default database.
     lake: Option<String>,
     terms: Terms,
-    retries: usize,
     compared: usize,
     /// Tables that were found to stand on others.
     standing: usize,
@@ -76,7 +72,6 @@ impl Case {
                 format!("LOAD '{extension}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); USE lake")
             }),
             terms: Terms { all_fit, rounds: false, rejects: false },
-            retries: 0,
             compared: 0,
             standing: 0,
             dice,
@@ -218,17 +213,7 @@ impl Case {
         if meanwhile {
             (0..2).for_each(|index| self.write(index));
         }
-        let shown = match content::shown(&mut self.duckdb, schema, "") {
-            // DuckLake 1.5.5 has just seen the first inline deletion of a table (design note 035).
-            // The next transaction is well.
-            Err(error) if error.to_string().contains("ducklake_inlined_") && self.retries < MAX_RETRIES => {
-                self.retries += 1;
-                self.duck("ROLLBACK");
-                return self.check(index, false);
-            }
-            shown => shown.unwrap_or_else(|error| panic!("{schema}: {error}")),
-        };
-        self.retries = 0;
+        let shown = content::shown(&mut self.duckdb, schema, "").unwrap_or_else(|error| panic!("{schema}: {error}"));
         let overlays = self.duckdb.run(&format!("SELECT count(*) FROM {schema}._maniac_overlays"));
         self.standing += overlays.map_or(0, |rows| integer(&rows[0][0]) as usize);
         self.duckdb.run("COMMIT").unwrap();

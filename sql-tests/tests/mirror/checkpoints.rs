@@ -33,9 +33,6 @@ def keep_writing():
         write('PRAGMA synchronous = OFF;' + 'UPDATE t SET v = hex(randomblob(50)) WHERE id = 7;' * 100)
 done = threading.Event()
 writer = threading.Thread(target=keep_writing, daemon=True)
-# DuckLake fails a reader that is older than a table's first deletion (design note 035).
-write('UPDATE t SET v = hex(randomblob(50)) WHERE id = 7')
-con.execute(\"CALL maniac_wait('a'); CALL maniac_wait('b')\")
 first = begin()
 writer.start()
 def finish():

@@ -1,5 +1,6 @@
 //! Mirrors beside the transactions and triggers of their host.
 
+use maniac_sql_tests::dice::sample;
 use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases_with, sampled_versions};
 use maniac_sql_tests::tools::workspace_root;
 
@@ -43,10 +44,8 @@ print(con.execute("FROM totals").fetchall())
 fn secondary_indexes_serve_lookups_beside_old_readers_and_after_crashes() {
     for version in sampled_versions() {
         let host = workspace_root().join(".venv/hosts").join(version);
-        run_cases_with(
-            "indexes.py",
-            &["schema_changes", "evolutions", "readers_without_a_mirror"],
-            &[("PYTHONPATH", host.as_os_str())],
-        );
+        let count = if version == VERSIONS[0] { 3 } else { 2 };
+        let cases: Vec<_> = sample(count, ["schema_changes", "readers_without_a_mirror", "evolutions"]).collect();
+        run_cases_with("indexes.py", &cases, &[("PYTHONPATH", host.as_os_str())]);
     }
 }

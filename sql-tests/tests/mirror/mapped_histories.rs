@@ -27,9 +27,6 @@ const DEFINITIONS: &str = "
 /// Names of mirrors, and where their tables are.
 const MIRRORS: [(&str, &str); 2] = [("shop", "shop"), ("laked", "lake.laked")];
 
-/// The maximum number of consecutive transient errors of a reader.
-const MAX_RETRIES: usize = 3;
-
 struct Case {
     dice: Dice,
     log: Log,
@@ -265,16 +262,7 @@ impl Case {
 
     /// Compares what a mirror shows, wherever it is, and returns its version.
     fn check(&mut self, mirror: usize, least: i64) -> i64 {
-        for _ in 0..MAX_RETRIES {
-            match self.compare(mirror, least) {
-                Ok(version) => return version,
-                // DuckLake 1.5.5 has just seen the first inline deletion of a table (design note
-                // 035). The next transaction is well.
-                Err(error) if error.to_string().contains("ducklake_inlined_") => drop(self.duck("ROLLBACK")),
-                Err(error) => panic!("{}: {error}", MIRRORS[mirror].1),
-            }
-        }
-        panic!("{} can't be read", MIRRORS[mirror].1)
+        self.compare(mirror, least).unwrap_or_else(|error| panic!("{}: {error}", MIRRORS[mirror].1))
     }
 
     /// Compares at the version that the mirror reports, which it returns, or at `least` if that is

@@ -24,9 +24,6 @@ const STORE: &str = "file:shop.maniac?vfs=maniac";
 /// gives way to others.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The maximum number of consecutive transient errors of a reader.
-const MAX_RETRIES: usize = 3;
-
 /// So many versions of the source are kept in memory.
 const MAX_SOURCES: usize = 10;
 
@@ -367,28 +364,12 @@ impl Case {
 
     /// What a mirror shows, in one transaction, and which version it says that it is.
     fn check(&mut self, index: usize, while_reading: impl FnOnce(&mut Case)) -> i64 {
-        let (name, schema) = MIRRORS[index];
-        let mut while_reading = Some(while_reading);
-        let mut attempts = 0;
-        let (state, shown) = loop {
-            self.duckdb.run("BEGIN").unwrap();
-            let state = match index {
-                LAKED => "SELECT id FROM lake.current_snapshot()".to_string(),
-                _ => format!("SELECT version FROM {schema}._maniac_state"),
-            };
-            let state = integer(&self.duckdb.run(&state).unwrap()[0][0]);
-            if let Some(while_reading) = while_reading.take() {
-                while_reading(self);
-            }
-            let shown = content::shown(&mut self.duckdb, schema, "");
-            self.duckdb.run(if shown.is_ok() { "COMMIT" } else { "ROLLBACK" }).unwrap();
-            match shown {
-                Ok(shown) => break (state, shown),
-                Err(error) if passes(&error) && attempts < MAX_RETRIES => attempts += 1,
-                Err(error) => panic!("{schema}: {error}"),
-            }
-        };
-        let version = if index == LAKED { self.version_of_snapshot(name, state) } else { state };
+        let (_, schema) = MIRRORS[index];
+        self.duckdb.run("BEGIN").unwrap();
+        let version = integer(&self.duckdb.run(&format!("SELECT version FROM {schema}._maniac_state")).unwrap()[0][0]);
+        while_reading(self);
+        let shown = content::shown(&mut self.duckdb, schema, "").unwrap_or_else(|error| panic!("{schema}: {error}"));
+        self.duckdb.run("COMMIT").unwrap();
         self.log.add(format!("-- {schema} shows version {version}"));
         assert!(
             version >= self.mirrors[index].shown,
@@ -411,17 +392,6 @@ impl Case {
             Ok(compared) => self.compared += compared,
             Err(message) => panic!("{} at version {version}: {message}", MIRRORS[index].1),
         }
-    }
-
-    /// The version that the lake's snapshot shows: the newest that a mark of the mirror names up to
-    /// there.
-    fn version_of_snapshot(&mut self, name: &str, snapshot: i64) -> i64 {
-        let info = "TRY_CAST(commit_extra_info AS JSON)";
-        let rows = self.duckdb.run(&format!(
-            "SELECT max(({info}->>'version')::BIGINT) FROM lake.snapshots() \
-             WHERE snapshot_id <= {snapshot} AND ({info}->>'schema') = '{name}'"
-        ));
-        integer(&rows.unwrap()[0][0])
     }
 
     /// Wherever the mirrors are.
@@ -471,14 +441,8 @@ impl Case {
         }
         let head = self.head();
         for (index, (name, schema)) in MIRRORS.into_iter().enumerate() {
-            let mut attempts = 0;
-            let shown = loop {
-                match content::shown(&mut self.duckdb, schema, "") {
-                    Ok(shown) => break shown,
-                    Err(error) if passes(&error) && attempts < MAX_RETRIES => attempts += 1,
-                    Err(error) => panic!("{schema}: {error}"),
-                }
-            };
+            let shown =
+                content::shown(&mut self.duckdb, schema, "").unwrap_or_else(|error| panic!("{schema}: {error}"));
             self.compare(index, head, &shown);
             let strays = content::strays(&mut self.duckdb, schema, &shown).unwrap();
             assert!(strays.is_empty(), "{schema} has or lacks the tables {strays:?}");
@@ -511,24 +475,10 @@ impl Case {
             let at = format!(" AT (VERSION => {snapshot})");
             match content::shown(&mut self.duckdb, "lake.laked", &at) {
                 Ok(shown) => self.compare(LAKED, version, &shown),
-                // Of what a transaction of this test's has read of that version before a flush, and
-                // read again after it: open in design note 035.
-                Err(error) if error.to_string().contains("ducklake_inlined_data_") => {}
                 Err(error) => panic!("snapshot {snapshot}, version {version}: {error}"),
             }
         }
     }
-}
-
-/// DuckLake 1.5.5 has just seen the first inline deletion of a table, or is dropping a table of
-/// inlined rows (design note 035). The next transaction is well.
-fn passes(error: &impl std::fmt::Display) -> bool {
-    let error = error.to_string();
-    let passes = error.contains("ducklake_inlined_");
-    if passes {
-        println!("asked again: {error}");
-    }
-    passes
 }
 
 fn integer(value: &Value) -> i64 {

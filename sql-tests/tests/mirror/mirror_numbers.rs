@@ -161,7 +161,7 @@ impl Case {
                 self.check(index);
             }
         }
-        self.duckdb.run("CALL maniac_maintain('laked', step := 'flush')").unwrap();
+        self.duckdb.run("CALL maniac_maintain('laked')").unwrap();
         self.check(1);
         let (name, schema, _) = MIRRORS[0];
         self.duckdb.run(&format!("CALL maniac_detach('{name}'); DROP SCHEMA {schema} CASCADE")).unwrap();

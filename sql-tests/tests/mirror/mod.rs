@@ -17,5 +17,6 @@ mod mirror_numbers;
 mod mirror_rejects;
 mod mirror_steps;
 mod pause_and_resume;
+mod source_events;
 mod tenants;
 mod tpch;

@@ -1,6 +1,7 @@
 //! Finds the running mirrors of a store, and queries them.
 
 use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,11 +10,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::duckdb::DuckDb;
-use super::socket::{POLL_INTERVAL, Reply, Socket};
+use super::progress::with_progress;
+use super::socket::{POLL_INTERVAL, Socket};
 use super::sql::literal;
 use crate::args::JsonObject;
-use crate::failure::Result;
-use crate::output::object;
+use crate::failure::{Failure, Result};
 use crate::signals;
 
 /// The description that a mirror's process gives to other commands.
@@ -64,28 +65,34 @@ impl Mirror {
 
     /// Returns the rows of one SELECT.
     pub fn records(&self, sql: &str) -> Result<Vec<JsonObject>> {
-        let reply = self.query(sql)?;
-        let columns = reply.columns();
-        reply.rows().map(|row| Ok(object(&columns, row?))).collect()
+        let mut json = Vec::new();
+        self.query(sql, "json", &mut json)?;
+        serde_json::from_slice(&json).map_err(|error| Failure::new(Kind::Internal, error))
     }
 
     /// Waits until the mirror has the store's newest commit.
     pub fn wait(&self) -> Result {
-        while !self.label.is_ready && read_label(&self.socket)?.is_some_and(|label| !label.is_ready) {
-            signals::sleep(POLL_INTERVAL)?;
-        }
-        self.query(&format!("FROM maniac_wait({}, timeout := '10 minutes')", literal(self.name()))).map(drop)
+        let (socket, name) = (&self.socket, self.name());
+        with_progress(
+            || socket.progress(name),
+            || {
+                while !self.label.is_ready && read_label(socket)?.is_some_and(|label| !label.is_ready) {
+                    signals::sleep(POLL_INTERVAL)?;
+                }
+                self.records(&format!("FROM maniac_wait({}, timeout := '10 minutes')", literal(name))).map(drop)
+            },
+        )
     }
 
-    /// Runs one SELECT on the tables as they are. Waits while too many other queries run.
-    pub fn query(&self, sql: &str) -> Result<Reply> {
+    /// Runs one SELECT on the tables as they are, and returns the warnings about them. Waits while
+    /// too many other queries run. `query_output.rs` in the extension describes the formats.
+    pub fn query(&self, sql: &str, format: &str, out: &mut dyn Write) -> Result<Vec<String>> {
+        let request = json!({"action": "select", "mirror": self.name(), "sql": sql, "format": format});
         loop {
-            let reply =
-                self.socket.request(&json!({"action": "query", "mirror": self.name(), "sql": sql}), Duration::MAX)?;
-            if !reply.result.is_null() {
-                return Ok(reply);
+            match serde_json::from_value(self.socket.request_into(&request, Duration::MAX, out)?) {
+                Ok(warnings) => return Ok(warnings),
+                Err(_) => signals::sleep(POLL_INTERVAL)?,
             }
-            signals::sleep(POLL_INTERVAL)?;
         }
     }
 }

@@ -15,7 +15,7 @@ use maniac_disk::os::prefer_for_oom_kill;
 use maniac_disk::threads;
 use sqlite_maniac::duckdb_extension;
 
-use super::socket::{POLL_INTERVAL, Socket};
+use super::socket::{ANSWER_TIMEOUT, POLL_INTERVAL, Socket};
 use super::sql::literal;
 use crate::context::utf8;
 use crate::failure::{Failure, Result, at_path};
@@ -55,10 +55,26 @@ pub struct DuckDb {
 
 impl DuckDb {
     /// Opens a database file. Without one, the database is in memory and never spills to disk.
-    pub fn start(database: Option<&Path>, configure: impl FnOnce(&mut Command)) -> Result<DuckDb> {
+    /// `block_bytes` applies if the file is new.
+    pub fn start(
+        database: Option<&Path>,
+        block_bytes: Option<u32>,
+        configure: impl FnOnce(&mut Command),
+    ) -> Result<DuckDb> {
         let (program, (output, writer)) = (find_program()?, io::pipe()?);
         let mut command = Command::new(&program);
-        command.args(["-unsigned", "-batch", "-bail", "-list", "-noheader", "-no-init"]).args(database);
+        command.args(["-unsigned", "-batch", "-bail", "-list", "-noheader", "-no-init"]);
+        let create = match database.filter(|path| !path.exists()).zip(block_bytes) {
+            // The shell has no option for the size of blocks.
+            Some((path, bytes)) => {
+                let escaped = utf8(path)?.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+                format!("ATTACH {} AS created (BLOCK_SIZE {bytes});\n.open \"{escaped}\"\n", literal(utf8(path)?))
+            }
+            None => {
+                command.args(database);
+                String::new()
+            }
+        };
         // In a group of its own, it does not receive the terminal's signals.
         command.stdin(Stdio::piped()).stdout(writer.try_clone()?).stderr(writer).process_group(0);
         if let Some(keyfile) = env::var_os("MANIAC_KEYFILE").filter(|path| !path.is_empty()) {
@@ -70,18 +86,21 @@ impl DuckDb {
         drop(command);
         prefer_for_oom_kill(duckdb.child.id());
         let script = format!(
-            "LOAD {}; SET allow_unsigned_extensions = false; {} CALL _maniac_command_socket({});\n",
+            "{create}LOAD {}; SET allow_unsigned_extensions = false; {} CALL _maniac_command_socket({});\n",
             literal(utf8(&duckdb_extension()?)?),
             if database.is_none() { "SET temp_directory = '';" } else { "" },
             literal(&duckdb.socket.0),
         );
         // If the shell has exited, its output has the reason.
         let _ = duckdb.child.stdin.as_mut().map(|input| input.write_all(script.as_bytes()));
-        duckdb.wait_until_listening(output).map(|()| duckdb)
+        // DuckDB first replays its write-ahead log, for which each MiB adds a second.
+        let wal = database.and_then(|path| path.with_added_extension("wal").metadata().ok());
+        let timeout = ANSWER_TIMEOUT + Duration::from_secs(wal.map_or(0, |wal| wal.len() >> 20));
+        duckdb.wait_until_listening(output, timeout).map(|()| duckdb)
     }
 
     /// Waits until the shell prints the socket's name. Its later output goes to standard error.
-    fn wait_until_listening(&self, output: io::PipeReader) -> Result {
+    fn wait_until_listening(&self, output: io::PipeReader, timeout: Duration) -> Result {
         let ((sender, lines), mut printed) = (mpsc::channel(), String::new());
         threads::spawn("maniac-duckdb", move || {
             for line in BufReader::new(output).split(b'\n').map_while(io::Result::ok) {
@@ -90,18 +109,21 @@ impl DuckDb {
                 }
             }
         })?;
-        loop {
+        let (start, mut problem) = (Instant::now(), format!("is not ready after {} s", timeout.as_secs()));
+        while start.elapsed() < timeout {
             match lines.recv_timeout(POLL_INTERVAL) {
-                Ok(line) if line == self.socket.0 => return Ok(()),
+                // A warning leaves the escape sequence that ends its colour at the start of the line.
+                Ok(line) if line.ends_with(&self.socket.0) => return Ok(()),
                 Ok(line) => printed += &format!(" {line}"),
                 Err(RecvTimeoutError::Timeout) => signals::check()?,
                 Err(RecvTimeoutError::Disconnected) => {
-                    let program = self.program.display();
-                    let message = format!("{program}, which must be DuckDB 1.5 or newer, has not started:{printed}");
-                    return Err(Failure::new(Kind::Unavailable, message.trim_end()));
+                    problem = "has not started".into();
+                    break;
                 }
             }
         }
+        let message = format!("{}, which must be DuckDB 1.5 or newer, {problem}:{printed}", self.program.display());
+        Err(Failure::new(Kind::Unavailable, message.trim_end()))
     }
 
     /// Loads one of DuckDB's extensions from the shell's directory, or has DuckDB install it.

@@ -8,12 +8,15 @@ use std::path::{Path, PathBuf};
 use maniac_disk::os::process_access;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::context::link_target;
+use crate::context::{is_url, link_target, source_name};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 
-/// Returns the absolute path, with the links resolved in the part that exists.
+/// Returns the absolute path, with the links resolved in the part that exists, or the URL.
 pub fn resolved(path: &Path) -> PathBuf {
+    if is_url(&path.to_string_lossy()) {
+        return path.to_owned();
+    }
     let path = link_target(std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));
     let resolve = |base: &Path| Some(base.canonicalize().ok()?.iter().chain(path.strip_prefix(base).ok()?).collect());
     path.ancestors().find_map(resolve).unwrap_or(path)
@@ -21,7 +24,7 @@ pub fn resolved(path: &Path) -> PathBuf {
 
 /// Returns `app` for `app.db` and for its store, and `app__dev` for their branch `dev`.
 pub fn default_name(path: &Path, branch: &str) -> String {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let name = source_name(path).ok().and_then(|source| source.file_name()).unwrap_or_default();
     let stem = Path::new(name.trim_end_matches(".maniac")).file_stem().unwrap_or("mirror".as_ref()).to_string_lossy();
     if branch == "main" { stem.into() } else { format!("{stem}__{branch}") }
 }

@@ -8,6 +8,7 @@ use serde_json::json;
 use super::client::{Label, Mirror};
 use super::duckdb::{DuckDb, find_program};
 use super::files::{create_private, database_name, default_name, directory_of, is_encrypted, resolved};
+use super::progress::with_progress;
 use super::socket::POLL_INTERVAL;
 use super::sql::call;
 use crate::context::{Context, Session, is_url, utf8};
@@ -15,6 +16,8 @@ use crate::failure::{Result, at_path};
 use crate::signals;
 
 const PREFIX: &str = "query";
+/// Each table takes at least two blocks, so the default of 256 KiB would inflate small ones.
+const BLOCK_BYTES: u32 = 16 << 10;
 /// Each start replays DuckDB's write-ahead log, so it is checkpointed at this size.
 const MAX_WAL_BYTES: u64 = 256 << 10;
 
@@ -61,8 +64,10 @@ pub fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
 pub fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
     // These failures must not discard the database.
     find_program()?;
-    context.database(store).read(Some(branch), None)?;
-    let store = if is_url(utf8(store)?) { store.to_owned() } else { resolved(store) };
+    if !is_url(utf8(store)?) {
+        context.database(store).read(Some(branch), None)?;
+    }
+    let store = resolved(store);
     let (database, lock) = lock_database(&store, branch)?.unzip();
     let (name, keyfile) = (default_name(&store, branch), context.keyfile.clone());
     let label = Label { name, branch: branch.into(), store, keyfile, is_ready: true };
@@ -81,10 +86,11 @@ pub fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
 }
 
 fn attach(database: Option<&Path>, label: &Label) -> Result<DuckDb> {
-    let duckdb = DuckDb::start(database, |_| ())?;
+    let duckdb = DuckDb::start(database, Some(BLOCK_BYTES), |_| ())?;
     let keyfile = label.keyfile.as_deref().map(utf8).transpose()?;
     let options = json!({"schema": label.name, "branch": label.branch, "keyfile": keyfile});
-    duckdb.socket.execute(&call("maniac_attach", Some(utf8(&label.store)?), &options))?;
+    let (socket, statement) = (&duckdb.socket, call("maniac_attach", Some(utf8(&label.store)?), &options));
+    with_progress(|| socket.progress(&label.name), || socket.execute(&statement))?;
     duckdb.socket.execute(&call("maniac_wait", Some(&label.name), &json!({"timeout": "1 day"})))?;
     if database.is_some_and(|path| wal_of(path).metadata().is_ok_and(|wal| wal.len() > MAX_WAL_BYTES)) {
         // This fails while the mirror applies a commit, and the next command tries again.

@@ -11,6 +11,7 @@ mod client;
 mod duckdb;
 mod files;
 mod kept;
+mod progress;
 mod quack;
 mod query;
 mod service;

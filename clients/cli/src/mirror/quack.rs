@@ -52,9 +52,12 @@ impl Quack {
         Ok(())
     }
 
+    pub fn address(&self) -> SocketAddr {
+        SocketAddr::new(self.address.unwrap_or(Ipv4Addr::LOCALHOST.into()), self.port.map_or(DEFAULT_PORT, u16::from))
+    }
+
     pub fn uri(&self) -> String {
-        let address = self.address.unwrap_or(Ipv4Addr::LOCALHOST.into());
-        format!("quack:{}", SocketAddr::new(address, self.port.map_or(DEFAULT_PORT, u16::from)))
+        format!("quack:{}", self.address())
     }
 
     /// Restricts the process for the rest of its life, and only then listens.

@@ -1,5 +1,8 @@
 //! `maniac query`.
 
+use std::fs::File;
+use std::io::{IsTerminal, Write, stdout};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use maniac_base::Kind;
@@ -8,28 +11,44 @@ use sqlite_maniac::{default_store, store_of};
 use super::client::{Mirror, served};
 use super::duckdb::find_program;
 use super::kept;
+use super::progress::with_progress;
 use crate::args::Query;
-use crate::context::{Context, Session, utf8};
+use crate::context::{Context, Session, source_name, utf8};
 use crate::failure::{Failure, FailureKind, Result};
-use crate::output::print_csv;
+use crate::output::text;
+use crate::service_log::log;
 
 pub fn run(context: &Context, args: &Query) -> Result {
-    if args.csv && context.output.json {
-        return Err(Failure::new(FailureKind::Usage, "give either --csv or --json"));
-    }
+    let format = match (args.csv, args.parquet, context.output.json) {
+        (false, false, false) => "rows",
+        (true, false, false) => "csv",
+        (false, true, false) if !stdout().is_terminal() => "parquet",
+        (false, true, false) => {
+            return Err(Failure::new(FailureKind::Usage, "Parquet is binary: redirect it to a file"));
+        }
+        (false, false, true) => "json",
+        _ => return Err(Failure::new(FailureKind::Usage, "give only one of --csv, --parquet and --json")),
+    };
     let sql = args.sql.clone().map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
-    // The mirror is released before printing, so that a pager does not block other commands.
-    let reply = open(context, args)?.query(&sql).map_err(|failure| {
+    // Only a file gets the result at once, because a pager would block the mirror.
+    let (mut file, mut buffer) = (File::from(stdout().as_fd().try_clone_to_owned()?), Vec::new());
+    let out: &mut dyn Write = if format != "rows" && file.metadata()?.is_file() { &mut file } else { &mut buffer };
+    let warnings = open(context, args)?.query(&sql, format, out).map_err(|failure| {
         let is_of_query = failure.is(Kind::Input) || failure.message.starts_with("Catalog Error");
         if is_of_query { Failure { kind: FailureKind::Sql, ..failure } } else { failure }
     })?;
-    match args.csv {
-        true => print_csv(&reply.columns(), reply.rows()),
-        false => context.output.rows(&reply.columns(), reply.rows()),
+    warnings.iter().for_each(|warning| log(context, "warning", &args.store.to_string_lossy(), warning));
+    if format != "rows" {
+        return Ok(file.write_all(&buffer)?);
     }
+    let rows = serde_json::Deserializer::from_slice(&buffer).into_iter::<Vec<serde_json::Value>>();
+    let mut rows = rows.map(|row| row.map_err(|error| Failure::new(Kind::Internal, error)));
+    let columns = Vec::from_iter(rows.next().transpose()?.iter().flatten().map(text));
+    context.output.rows(&columns, rows)
 }
 
 fn open(context: &Context, Query { store: path, branch, mirror: name, no_wait, .. }: &Query) -> Result<Mirror> {
+    let branch = &source_name(path)?.branch_or(branch.as_deref());
     let mut mirrors = served(path)?;
     if let Some(store) = store_of(path)? {
         mirrors.extend(served(&store)?);
@@ -62,7 +81,9 @@ fn current_store(context: &Context, path: &Path) -> Result<PathBuf> {
     }
     let store = store_of(path)?.map_or_else(|| default_store(path), Ok)?;
     let (is_new, session) = (!store.exists(), context.create_for(path, &store)?);
-    let followed = session.value("SELECT maniac_follow(?)", [utf8(path)?]);
+    let file = utf8(path)?;
+    let followed =
+        with_progress(|| Some(format!("reading {file}")), || session.value("SELECT maniac_follow(?)", [file]));
     if followed.is_err() && is_new {
         session.discard_if_empty(&store);
     }

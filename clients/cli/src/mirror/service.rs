@@ -74,8 +74,7 @@ impl MirrorService {
         if let Some(limit) = &settings.memory_limit {
             socket.execute(&format!("SET memory_limit = {}", literal(limit)))?;
         }
-        let has_remote_files = settings.data_path.as_deref().and_then(Path::to_str).is_some_and(is_url);
-        if settings.lake.is_some() && !has_remote_files {
+        if settings.lake.is_some() {
             // DuckDB would keep the files that maintenance deletes, up to its memory limit.
             socket.execute("SET enable_external_file_cache = false")?;
         }
@@ -106,7 +105,9 @@ impl MirrorService {
         let lake = lake.trim_start_matches("ducklake:");
         let catalog = match lake.split_once(':') {
             Some(("sqlite", path)) => duckdb.load("sqlite_scanner").map(|()| format!("sqlite:{}", absolute(path)))?,
-            Some(("postgres", _)) => duckdb.load("postgres_scanner").map(|()| lake.to_owned())?,
+            Some(("postgres" | "postgresql", server)) => {
+                duckdb.load("postgres_scanner").map(|()| with_timeouts(server))?
+            }
             Some(_) => lake.to_owned(),
             None => absolute(lake),
         };
@@ -171,6 +172,25 @@ impl MirrorService {
     }
 }
 
+/// Returns the catalog for a connection string or URI of libpq, with default timeouts. The user's
+/// parameters come last, and so override them.
+fn with_timeouts(server: &str) -> String {
+    const TIMEOUTS: [&str; 4] =
+        ["connect_timeout=10", "tcp_user_timeout=20000", "keepalives_idle=10", "keepalives_interval=5"];
+    // In a plain URI, DuckLake's prefix is also the scheme.
+    let server = if server.starts_with("//") { &format!("postgresql:{server}") } else { server };
+    if !["postgres://", "postgresql://"].iter().any(|scheme| server.starts_with(scheme)) {
+        return format!("postgres:{} {server}", TIMEOUTS.join(" "));
+    }
+    match server
+        .rsplit_once('?')
+        .filter(|(_, parameters)| parameters.split('@').next().is_some_and(|first| first.contains('=')))
+    {
+        Some((uri, parameters)) => format!("postgres:{uri}?{}&{parameters}", TIMEOUTS.join("&")),
+        None => format!("postgres:{server}?{}", TIMEOUTS.join("&")),
+    }
+}
+
 /// Lets `maniac query` find the process by a path.
 fn listen_for_queries(socket: &Socket, path: &Path) -> Result {
     for Socket(name) in Socket::all_of(path) {
@@ -195,7 +215,7 @@ impl Supervised for MirrorService {
     }
 
     fn start(&mut self) -> Result {
-        let mut duckdb = DuckDb::start(self.database()?.as_deref(), |command| {
+        let mut duckdb = DuckDb::start(self.database()?.as_deref(), None, |command| {
             command.current_dir(&self.settings.directory);
             if self.settings.quack.is_some() {
                 // httpfs would copy the backup's credentials into settings.
@@ -246,9 +266,7 @@ impl MirrorObserver {
     /// Returns null if the process does not answer.
     fn ask(&self, request: &Value) -> Value {
         let socket = self.state().socket.clone();
-        socket
-            .and_then(|socket| socket.request(request, OBSERVER_TIMEOUT).ok())
-            .map_or(Value::Null, |reply| reply.result)
+        socket.and_then(|socket| socket.request(request, OBSERVER_TIMEOUT).ok()).unwrap_or_default()
     }
 }
 
@@ -284,4 +302,24 @@ impl Observer for MirrorObserver {
 
 fn rows(array: &Value) -> Vec<Value> {
     array.as_array().cloned().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_users_timeouts_come_last() {
+        for (server, start, end) in [
+            ("host=a connect_timeout=1", "postgres:connect_timeout=10 ", " host=a connect_timeout=1"),
+            (
+                "postgresql://a/b?connect_timeout=1",
+                "postgres:postgresql://a/b?connect_timeout=10&",
+                "&connect_timeout=1",
+            ),
+            ("//a/b", "postgres:postgresql://a/b?connect_timeout=10&", "interval=5"),
+            ("postgresql://u:p?w@a/b", "postgres:postgresql://u:p?w@a/b?connect_timeout=10&", "interval=5"),
+        ] {
+            let catalog = super::with_timeouts(server);
+            assert!(catalog.starts_with(start) && catalog.ends_with(end), "{catalog}");
+        }
+    }
 }

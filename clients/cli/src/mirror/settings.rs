@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::files::{default_name, resolved};
 use super::quack::Quack;
 use crate::args::JsonObject;
-use crate::context::is_url;
+use crate::context::{is_url, source_name};
 use crate::monitoring::DashboardConfig;
 use crate::service::Service;
 
@@ -62,6 +62,11 @@ pub fn resolve(mirrors: &mut [MirrorSettings], directory: &Path, databases: &[Se
                 return Err(locate(format!("an earlier one has the same `{setting}`: choose another")));
             }
         }
+        if mirror.lake.as_ref().is_some_and(|lake| lake.contains("sqlite:") && !used.insert(("lake", lake.clone()))) {
+            return Err(locate(
+                "an earlier one has the same `lake`: several writers need a catalog in PostgreSQL".into(),
+            ));
+        }
     }
     Ok(())
 }
@@ -80,6 +85,8 @@ impl MirrorSettings {
             return Err("give either `file`, a plain SQLite file, or `store`".into());
         }
         let given = self.file.clone().unwrap_or_else(|| self.store.clone());
+        let named = source_name(&given).map_err(|failure| failure.message)?.branch;
+        self.branch = self.branch.take().or(named);
         let is_pattern = given.to_string_lossy().contains(['*', '?', '[']) && !self.directory.join(&given).exists();
         self.has_tenants = is_pattern && self.is_local() || self.options.contains_key("branches");
         let paths = [&mut self.file, &mut self.keyfile, &mut self.database, &mut self.data_path, &mut self.config];
@@ -145,7 +152,9 @@ impl MirrorSettings {
         self.options.iter().try_for_each(|(name, value)| check_option(name, value))?;
         let needs_lake = self.data_path.is_some()
             || self.iceberg_catalog.is_some()
-            || ["hot_for", "iceberg"].iter().any(|name| self.options.get(*name).is_some_and(|value| *value != false));
+            || ["tiered", "hot_for", "iceberg"]
+                .iter()
+                .any(|name| self.options.get(*name).is_some_and(|value| *value != false));
         let needs_access = self.lake.is_some() || !self.setup.is_empty() || self.has_tenants || !self.is_local();
         let problem = if self.has_tenants && (self.name.is_empty() || self.database.is_none()) {
             "a mirror of tenants needs `name` and `database`"
@@ -172,13 +181,14 @@ fn check_option(name: &str, value: &Value) -> Checked {
         "cold_path" | "branches" | "tenant_config" => (value.is_string(), "a text"),
         "tables" | "exclude_tables" => (value.is_array(), "a list"),
         "age_column" | "keep_hot" | "temperature_weights" => (value.is_object(), "a table"),
-        "direct_writes" | "iceberg" | "routing" | "resync" | "combine" => (value.is_boolean(), "true or false"),
+        "tiered" | "iceberg" | "routing" | "resync" | "combine" => (value.is_boolean(), "true or false"),
         "batch_size" | "flush_rows" | "dirty_percent" | "temperature_rows" | "threads" => {
             (value.is_u64(), "an integer")
         }
         "batch_interval"
         | "maintenance_interval"
         | "snapshot_retention"
+        | "thin_after"
         | "hot_for"
         | "cold_after"
         | "flush_interval"

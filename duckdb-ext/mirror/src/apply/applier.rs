@@ -11,9 +11,7 @@ use maniac_model::schema::{Mapping, Mappings};
 use maniac_model::source::{Commit, Source};
 use maniac_sink::netting::net;
 use maniac_sink::state::StoredOptions;
-use maniac_sink::{
-    Committed, Connection, Continuity, Drift, MaintenanceSettings, Prepared, SchemaPin, Sink, applied_version, state,
-};
+use maniac_sink::{Connection, Continuity, Drift, MaintenanceSettings, Sink, repeat_aborted, state, upgrade};
 use maniac_views::{MaterializedView, Refreshes};
 
 use crate::apply::context::Context;
@@ -40,7 +38,7 @@ enum InDoubt {
 
 /// Identifies the contents of a mirror. It changes whenever they may have changed.
 #[derive(Clone, Copy, PartialEq)]
-pub struct Generation(Version, u64);
+pub struct Generation(u64);
 
 /// Applies one source to one sink. Only one thread at a time uses an applier.
 ///
@@ -53,15 +51,12 @@ pub struct Applier {
     options: StoredOptions,
     state: MirrorState,
     in_doubt: InDoubt,
-    /// The lake snapshot at which the first in-doubt transaction began. It shows the state's
-    /// version.
-    in_doubt_after: Option<i64>,
     rejects: Rejects,
     source_views: SourceViews,
     refreshes: Refreshes,
     /// Schedules the next attempt to restart stopped tables.
     restart: Backoff,
-    /// The number of transactions begun. A direct write changes only the version.
+    /// The number of transactions begun.
     transactions: u64,
 }
 
@@ -73,7 +68,6 @@ impl Applier {
             options,
             state: MirrorState::default(),
             in_doubt: InDoubt::Nothing,
-            in_doubt_after: None,
             rejects: Rejects::default(),
             source_views: SourceViews::default(),
             refreshes: Refreshes::default(),
@@ -85,7 +79,7 @@ impl Applier {
     /// Discards everything that was read from the sink or written to it.
     pub(crate) fn reset(&mut self) -> Result<()> {
         (self.state, self.rejects, self.source_views, self.refreshes) = Default::default();
-        (self.in_doubt, self.in_doubt_after) = (InDoubt::Nothing, None);
+        self.in_doubt = InDoubt::Nothing;
         self.connection().locators.clear();
         self.connection().session.forget_plans();
         self.sink.reset()
@@ -97,7 +91,7 @@ impl Applier {
     }
 
     pub(crate) fn generation(&self) -> Generation {
-        Generation(self.state.version, self.transactions)
+        Generation(self.transactions)
     }
 
     /// Returns the options that are stored in the mirror's state row.
@@ -165,7 +159,7 @@ impl Applier {
         self.transactions += 1;
         let Context { source, sink, options, state, rejects, source_views } = self.context();
         let mut draft = None;
-        let outcome = SchemaPin::retry(|| {
+        let outcome = repeat_aborted(|| {
             let draft = draft.insert(state.clone());
             in_transaction(sink, |sink| {
                 let value = work(&mut Context { source, sink, options, state: draft, rejects, source_views })?;
@@ -230,7 +224,6 @@ impl Applier {
     ) -> Result<T> {
         let outcome = self.transaction_isolating_failures(is_required, work);
         let value = outcome.inspect_err(|_| self.in_doubt = InDoubt::Configuration)?;
-        self.sink.invalidate();
         self.sink.reload(&self.state.tables)?;
         self.committed_schema_change();
         self.source_views.invalidate();
@@ -251,7 +244,6 @@ impl Applier {
                 cx.set_commit_message(message).map(|()| value)
             });
             let Err(error) = outcome else {
-                self.sink.invalidate();
                 self.committed_schema_change();
                 return outcome;
             };
@@ -267,16 +259,13 @@ impl Applier {
         }
     }
 
-    /// Notifies the sink that a transaction other than a batch has created or dropped tables.
+    /// Notifies the sink that a transaction has created or dropped tables.
     pub(crate) fn committed_schema_change(&mut self) {
-        self.sink.committed_schema_change(self.state.version);
+        self.sink.committed_schema_change();
     }
 
     /// Records that a failed transaction may have committed.
     pub(crate) fn mark_in_doubt(&mut self) {
-        if self.in_doubt == InDoubt::Nothing {
-            self.in_doubt_after = self.sink.base_snapshot();
-        }
         self.in_doubt = self.in_doubt.max(InDoubt::Version);
     }
 
@@ -288,19 +277,14 @@ impl Applier {
     /// Reads the applied version from the sink, and the rest of the state if it may have changed.
     /// Fails with `Fenced` after a takeover, and with `Expired` if the version is unknown.
     pub(crate) fn reread_state(&mut self) -> Result<()> {
-        self.sink.invalidate();
         self.connection().verify()?;
         self.sink.connection().locators.clear();
         let connection @ Connection { session, target, owner, branch, .. } = self.sink.connection();
-        let mut stored = state::read(session, target)?;
+        let stored = state::read(session, target)?;
         if stored.owner != owner.token() {
             return Err(state::fenced(target));
         }
-        // Earlier snapshots are not needed, so it does not matter if another client expired them.
-        if stored.open_since.is_some() && stored.open_since < self.in_doubt_after {
-            (stored.open_since, stored.version) = (self.in_doubt_after, self.state.version);
-        }
-        let version = applied_version(session, target, branch, &stored)?.ok_or_else(|| {
+        let version = upgrade::applied_version(session, target, branch, &stored)?.ok_or_else(|| {
             Error::Expired(format!(
                 "the snapshots of the lake that recorded which version {} shows are gone: detach it and attach it again, \
                  which reloads the tables",
@@ -320,7 +304,7 @@ impl Applier {
             self.source_views.invalidate();
             self.sink.reload(&self.state.tables)?;
         }
-        (self.in_doubt, self.in_doubt_after) = (InDoubt::Nothing, None);
+        self.in_doubt = InDoubt::Nothing;
         Ok(())
     }
 
@@ -365,24 +349,14 @@ impl Applier {
         // The first attempt consumes these net changes. A retry computes them again.
         let mut rows = commits.iter().all(|commit| commit.schema.is_none()).then(|| net(commits));
         let netted = rows.as_deref().unwrap_or_default();
-        match batch::prepare(&mut *self.sink, &mut self.state, &self.rejects, commits, netted)? {
-            Prepared::Ready => {}
-            Prepared::Written(rows) => {
-                self.state.version = version;
-                return Ok(WriteStats { rows, ..WriteStats::default() });
-            }
-            Prepared::InDoubt => {
-                if self.has_committed(version)? {
-                    return Ok(WriteStats::default());
-                }
-            }
-        }
+        batch::prepare(&mut *self.sink, &mut self.state, commits, netted)?;
         let mut recovery = Recovery::new(commits);
         loop {
             let (error, draft) = match self.try_commit(|cx| batch::write(cx, commits, rows.take(), &recovery)) {
-                (Ok(stats @ WriteStats { rows, altered, repaired, .. }), previous) => {
-                    let (before, tables) = (&previous.tables, &self.state.tables);
-                    self.sink.committed(&Committed { rows: rows > 0, altered, version, before, tables });
+                (Ok(stats @ WriteStats { altered, repaired, .. }), _) => {
+                    if altered {
+                        self.committed_schema_change();
+                    }
                     return Ok(WriteStats { repaired: repaired + recovery.repaired_views(), ..stats });
                 }
                 (Err(error), draft) => (error, draft),
@@ -393,9 +367,8 @@ impl Applier {
                 self.sink.reload(&self.state.tables)?;
                 return Ok(WriteStats { altered: true, ..WriteStats::default() });
             }
-            let is_repaired = recovery.may_repair_sink() && self.sink.recover(&error, self.state.version)?;
             let find_drifted = || batch::drifted_tables(&*self.sink, &self.state.tables, commits);
-            match recovery.decide(&error, is_repaired, has_view_failed, find_drifted) {
+            match recovery.decide(&error, has_view_failed, find_drifted) {
                 Decision::Retry => tracing::warn!(kind = ?error.kind(), version = version.0, "retrying a batch"),
                 Decision::Fail => return Err(error),
             }
@@ -431,7 +404,12 @@ impl Applier {
     /// Updates the source views and aliases, and returns their status. Returns `None` if the schema
     /// has not changed since the last call.
     pub fn refresh_source_views(&mut self) -> Option<Vec<SourceView>> {
-        self.source_views.refresh(&mut *self.sink, &self.state, &self.options.selection)
+        match self.rejects.refresh(self.sink.connection()) {
+            Ok(true) => self.source_views.invalidate(),
+            Ok(false) => {}
+            Err(error) => tracing::warn!(kind = ?error.kind(), "cannot read the rejects"),
+        }
+        self.source_views.refresh(&mut *self.sink, &self.state, &self.rejects, &self.options.selection)
     }
 
     /// Returns the time until `refresh` has work to do.
@@ -443,12 +421,7 @@ impl Applier {
     /// Restarts the stopped tables, and refreshes or rebuilds the views, whose timers have expired.
     pub(crate) fn refresh(&mut self) -> Result<()> {
         if self.restart.take_due() {
-            if remap::can_restart(&self.context())? {
-                self.configure(self.config().clone(), &|_, _| ())?;
-            }
-            if self.state.mapper.stopped().is_empty() {
-                self.restart = Backoff::default();
-            }
+            self.restart_tables()?;
         }
         while let Some(refresh) = self.refreshes.take_finished(&self.state.views) {
             let applied = refresh.outcome().and_then(|()| {
@@ -470,6 +443,21 @@ impl Applier {
         Ok(())
     }
 
+    /// Restarts the stopped tables without waiting for their timer, if their rows have changed.
+    pub(crate) fn restart_tables_now(&mut self) -> Result<()> {
+        if self.restart.remaining().is_some() { self.restart_tables() } else { Ok(()) }
+    }
+
+    fn restart_tables(&mut self) -> Result<()> {
+        if remap::can_restart(&self.context())? {
+            self.configure(self.config().clone(), &|_, _| ())?;
+        }
+        if self.state.mapper.stopped().is_empty() {
+            self.restart = Backoff::default();
+        }
+        Ok(())
+    }
+
     /// Recomputes stale views outside a batch. `replan` says that their tables were reloaded.
     pub(crate) fn recompute_stale_views(&mut self, replan: bool) -> Result<()> {
         if !self.state.views.has_pending_work() {
@@ -481,13 +469,12 @@ impl Applier {
     /// Repairs the drift that the sink reports, and returns the number of recreated tables.
     pub(crate) fn repair_drift(&mut self) -> Result<u64> {
         self.reconcile()?;
-        let drift = repair::find_drift(&mut *self.sink, &self.state, &self.rejects)?;
+        let drift = self.sink.find_drift(&self.state.tables, self.state.version)?;
         if drift.is_empty() { Ok(0) } else { self.repair(&drift) }
     }
 
     pub(crate) fn repair(&mut self, drift: &Drift) -> Result<u64> {
         let repaired = self.transaction(|cx| repair::while_running(cx, drift)).inspect_err(|_| self.mark_in_doubt())?;
-        self.sink.invalidate();
         self.sink.reload(&self.state.tables)?;
         self.committed_schema_change();
         self.recompute_stale_views(true).map(|()| repaired)
@@ -496,14 +483,5 @@ impl Applier {
     /// Builds the indexes that have become worthwhile, until `is_cancelled` returns true.
     pub(crate) fn build_indexes(&mut self, is_cancelled: &(dyn Fn() -> bool + Sync)) {
         self.sink.build_indexes(&self.state.tables, is_cancelled);
-    }
-
-    /// Writes the applied version to the state row, if only the lake's snapshots record it so far.
-    ///
-    /// # Errors
-    /// Returns `Fenced` after a takeover, or DuckDB's error. Calling again is safe.
-    pub fn persist_watermark(&mut self) -> Result<()> {
-        self.reconcile()?;
-        self.sink.maintenance_mut().map_or(Ok(()), |sink| sink.persist_watermark(self.state.version))
     }
 }

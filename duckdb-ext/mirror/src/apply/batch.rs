@@ -10,7 +10,7 @@ use maniac_model::source::{Commit, SourceTable, TableChange, Value};
 use maniac_sink::netting::{NetTable, Nets};
 use maniac_sink::state::VersionChange;
 use maniac_sink::upsert::Outcome;
-use maniac_sink::{Batch, Connection, Prepared, Sink, versions};
+use maniac_sink::{Batch, Connection, Sink, versions};
 
 use crate::apply::context::Context;
 use crate::apply::recovery::Recovery;
@@ -44,28 +44,20 @@ impl<'c> RowPlan<'c> {
     }
 }
 
-/// Lets the sink prepare for a batch before its transaction. The sink may write the batch itself.
+/// Lets the sink prepare for a batch before its transaction.
 pub fn prepare(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
-    rejects: &Rejects,
     commits: &[Commit],
     rows: &[(String, NetTable)],
-) -> Result<Prepared> {
+) -> Result<()> {
     state.views.maintain_tables(sink);
     let view_lookups = |table: &MirrorTable| {
         let others = rows.iter().filter(|(source, _)| *source != table.source);
         let others = others.filter_map(|(source, net)| Some((&state.tables[state.tables.position(source)?], net)));
         others.filter(|(other, _)| state.views.joins_by_key(&other.name, table)).map(|(_, net)| net.changes.len()).sum()
     };
-    let has_side_effects = |table: &str| rejects.may_have(table) || state.views.reads(table);
-    let batch = Batch {
-        commits,
-        rows,
-        tables: &state.tables,
-        has_side_effects: &has_side_effects,
-        view_lookups: &view_lookups,
-    };
+    let batch = Batch { commits, rows, tables: &state.tables, view_lookups: &view_lookups };
     sink.prepare(&batch)
 }
 
@@ -80,8 +72,11 @@ pub fn write(
     let at = last.version;
     let (before, mapper) = (cx.state.tables.clone(), cx.state.mapper.clone());
     let mut stats = WriteStats::default();
+    let previous = [cx.state.version].into_iter().chain(commits.iter().map(|commit| commit.version));
+    for (commit, after) in commits.iter().zip(previous).filter(|(commit, _)| commit.spans_gap) {
+        cx.state.mapper.add_gaps(after, commit.version);
+    }
     let batches_histories = cx.state.mapper.has_histories() && history_batch::is_regular(cx.state, commits);
-    cx.sink.check_owner()?;
     let changes = commits.iter().flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
     for table in changes.filter_map(|change| change.after.as_ref()) {
         cx.source_views.drop_conflicting_view(cx.sink.connection(), &table.name)?;
@@ -153,7 +148,7 @@ pub fn write(
     history::close_dropped(cx.sink.connection(), cx.state, &before, &mapper, at)?;
     let reshaped = cx.state.tables.unlike(&before).next().is_some() || before.unlike(&cx.state.tables).next().is_some();
     let remade = cx.state.views.finish(&mut *cx.sink, &cx.state.tables, reshaped, at)?;
-    stats.altered = altered || remade || !copied.is_empty() || !cx.state.mapper.is_unchanged_since(&mapper);
+    stats.altered = altered || reshaped || remade || !copied.is_empty() || !cx.state.mapper.is_unchanged_since(&mapper);
     cx.sink.advance(VersionChange { from: cx.state.version, to: at, time_ms: last.time_ms }, stats.altered)?;
     cx.write_tables(&before)?;
     if !cx.state.mapper.is_unchanged_since(&mapper) {
@@ -191,6 +186,20 @@ fn narrow_columns(
     Ok(has_narrowed)
 }
 
+/// Marks the columns in which the changes have the first number that is read as a time.
+fn find_numeric_times(cx: &mut Context, index: usize, changes: &NetTable) {
+    for position in 0..cx.state.tables[index].columns.len() {
+        let column = &cx.state.tables[index].columns[position];
+        let mut values = changes.changes.iter().filter_map(|(_, net)| net.value(position));
+        if column.column_type.is_temporal()
+            && !column.has_numeric_times
+            && values.any(|value| column.is_numeric_time(value))
+        {
+            cx.state.tables.table(index).columns[position].has_numeric_times = true;
+        }
+    }
+}
+
 /// Writes a table's net changes, and propagates them to the views that read it.
 fn write_rows(
     cx: &mut Context,
@@ -200,9 +209,9 @@ fn write_rows(
     keeps_schema: bool,
     stats: &mut WriteStats,
 ) -> Result<Outcome> {
+    find_numeric_times(cx, index, changes);
     let (table, on_mismatch) = (&cx.state.tables[index], cx.options.on_mismatch);
     complete(cx.source, table, cx.sink.is_composite(&table.name), changes, at)?;
-    cx.sink.choose_storage(table, changes)?;
     let connection @ Connection { session, .. } = cx.sink.connection();
     let (rounded, rejected) = match cx.rejects.resolve_mismatches(connection, table, changes, on_mismatch, at)? {
         Resolution::Widen(columns) => return Ok(Outcome::Mismatches(columns)),

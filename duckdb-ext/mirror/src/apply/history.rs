@@ -71,8 +71,10 @@ pub fn record(
         return Ok(());
     }
     let changed = changed.filter(|_| exists);
-    sink.choose_view_storage(table.has_floats())?;
     if changed.is_none() {
+        if state.mapper.close_gap(name, at, !exists) {
+            state.mapper.write(sink)?;
+        }
         rename_keys(sink, &table, name)?;
         create_or_alter(sink.connection(), &state.tables, &table, kept)?;
     }
@@ -131,7 +133,7 @@ pub fn record(
     if changed.is_none() && !has_versions {
         create_or_alter(sink.connection(), &state.tables, &table, kept)?;
     }
-    sink.choose_view_storage(false)
+    Ok(())
 }
 
 /// Closes the current history rows of dropped tables. `before` and `mapper` are the earlier state.
@@ -159,7 +161,6 @@ pub fn close_dropped(
 /// Their rows keep their times, and are valid at no version.
 pub fn abandon_versions(sink: &mut dyn Sink, mapper: &mut Mapper, common: Version, at: Version) -> Result<()> {
     mapper.set_history_start(0, now_ms());
-    sink.choose_view_storage(true)?;
     let Connection { session, target, .. } = sink.connection();
     for History { name, has_versions } in mapper.mappings().iter().filter_map(|(_, mapping)| mapping.history().ok()?) {
         let versions: &[_] = if has_versions { &["from_version", "to_version"] } else { &["deleted_version"] };
@@ -167,7 +168,7 @@ pub fn abandon_versions(sink: &mut dyn Sink, mapper: &mut Mapper, common: Versio
             session.run(&sql!("UPDATE {} SET {column} = {at} WHERE {column} > {common}", target.table(&name)))?;
         }
     }
-    sink.choose_view_storage(false)
+    Ok(())
 }
 
 fn close_rows(connection: &Connection, mapper: &Mapper, history: &History, at: Version) -> Result<()> {
@@ -289,7 +290,6 @@ fn create_or_alter(connection: &Connection, tables: &Tables, table: &MirrorTable
 /// Copies a history from another mirror. `earlier` has its key columns and the version of an
 /// earlier copy; then only the keys that have changed since are copied.
 pub fn copy_from(sink: &mut dyn Sink, from: &Target, history: &History, earlier: Option<(Sql, u64)>) -> Result<()> {
-    sink.choose_view_storage(true)?;
     let Connection { session, target, .. } = sink.connection();
     sink.connection().with_continuity(|continuity| continuity.files().histories.insert(history.name.clone()));
     let (original, copy) = (from.table(&history.name), target.table(&history.name));
@@ -313,6 +313,5 @@ pub fn copy_from(sink: &mut dyn Sink, from: &Target, history: &History, earlier:
             ]
         }
     };
-    statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
-    sink.choose_view_storage(false)
+    statements.iter().try_for_each(|statement| session.run(statement).map(drop))
 }

@@ -80,12 +80,10 @@ pub fn record(
     let keys: Vec<&[Value]> = keys.iter().map(Vec::as_slice).collect();
     versions.write(sink.connection(), rejects, on_mismatch, &table, &commits[commits.len() - 1])?;
     find_changes(sink.connection(), &table, history, &keys)?;
-    sink.choose_view_storage(table.has_floats())?;
     let connection @ Connection { session, target, .. } = sink.connection();
     let statements = statements(&table, history, &target.table(&history.name));
     let write = || statements.iter().try_for_each(|statement| session.run(statement).map(drop));
-    state.views.around_history(connection, &table, &keys, write)?;
-    sink.choose_view_storage(false).map(|()| true)
+    state.views.around_history(connection, &table, &keys, write).map(|()| true)
 }
 
 /// The changes of one table, commit by commit.

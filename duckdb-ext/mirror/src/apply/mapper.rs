@@ -33,6 +33,19 @@ struct StoredMapper {
     lineage: Lineage,
     histories_at: u64,
     resynced_ms: i64,
+    #[serde(default)]
+    gaps: Vec<HistoryGap>,
+}
+
+/// A range of versions of which a history table has only the net change.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct HistoryGap {
+    /// The name of the history table.
+    pub history: String,
+    /// The last version that it has before the gap.
+    pub after: u64,
+    /// The first version that it has after the gap, or `None` while its table is stopped.
+    pub until: Option<u64>,
 }
 
 /// A table that receives no changes, because its mapping fails or because it might reveal a column
@@ -162,6 +175,40 @@ impl Mapper {
 
     pub fn has_histories(&self) -> bool {
         self.mappings().iter().any(|(_, mapping)| mapping.has_history())
+    }
+
+    pub fn gaps(&self) -> &[HistoryGap] {
+        &self.0.gaps
+    }
+
+    pub fn gaps_mut(&mut self) -> &mut Vec<HistoryGap> {
+        &mut self.edit().gaps
+    }
+
+    /// Records that all histories skip the versions between two others, if there are any.
+    pub fn add_gaps(&mut self, after: Version, until: Version) {
+        let histories = self.mappings().iter().filter_map(|(_, mapping)| mapping.history().ok()?);
+        for history in histories.filter(|_| until > after.next()).collect::<Vec<_>>() {
+            self.gaps_mut().push(HistoryGap { history: history.name, after: after.0, until: Some(until.0) });
+        }
+    }
+
+    /// Records that the history of a source table, if it has one, ends at a version.
+    pub fn open_gap(&mut self, source: &str, after: Version) {
+        if let Some(history) = self.mappings().get(source).and_then(|mapping| mapping.history().ok()?) {
+            self.gaps_mut().push(HistoryGap { history: history.name, after: after.0, until: None });
+        }
+    }
+
+    /// Records that a history continues at a version, or begins there if it `is_new`. Returns true
+    /// if that has changed its gaps.
+    pub fn close_gap(&mut self, history: &str, at: Version, is_new: bool) -> bool {
+        let is_affected = |gap: &HistoryGap| gap.history == history && (is_new || gap.until.is_none());
+        let has_any = self.gaps().iter().any(is_affected);
+        if has_any {
+            self.gaps_mut().retain_mut(|gap| !is_affected(gap) || !is_new && *gap.until.insert(at.0) > gap.after + 1);
+        }
+        has_any
     }
 
     /// Returns the version up to which inherited histories already contain the changes.

@@ -23,3 +23,4 @@ pub mod repair;
 pub mod source_views;
 pub mod state;
 mod transaction;
+pub mod view_profiles;

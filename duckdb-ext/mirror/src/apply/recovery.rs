@@ -23,7 +23,6 @@ pub struct Recovery {
     /// True if the batch has a schema change among several commits. The applier then splits the
     /// batch before it stops a table.
     must_split_first: bool,
-    has_repaired_sink: bool,
     repaired_views: u64,
     is_alter_refused: bool,
     drifted: HashSet<String>,
@@ -36,24 +35,14 @@ impl Recovery {
         Recovery { changes_schema, must_split_first: changes_schema && commits.len() > 1, ..Recovery::default() }
     }
 
-    /// Returns true if the sink may try to repair itself, which it may do once per batch.
-    pub fn may_repair_sink(&self) -> bool {
-        !self.has_repaired_sink
-    }
-
     /// Decides whether to retry after `error`. `find_drifted` returns the batch's tables that
     /// another client has altered or dropped, and is called only if the answer is needed.
     pub fn decide(
         &mut self,
         error: &Error,
-        is_sink_repaired: bool,
         has_view_failed: bool,
         find_drifted: impl FnOnce() -> HashSet<String>,
     ) -> Decision {
-        if is_sink_repaired {
-            self.has_repaired_sink = true;
-            return Decision::Retry;
-        }
         if has_view_failed {
             self.repaired_views += 1;
             return Decision::Retry;
@@ -119,7 +108,7 @@ mod tests {
     /// Returns the decisions for the same error twice in a row.
     fn twice(recovery: &mut Recovery, error: &Error, drifted: &[&str]) -> [Decision; 2] {
         let drifted = || drifted.iter().map(ToString::to_string).collect();
-        [(); 2].map(|()| recovery.decide(error, false, false, drifted))
+        [(); 2].map(|()| recovery.decide(error, false, drifted))
     }
 
     fn mapping_error(table: &str) -> Error {
@@ -127,10 +116,10 @@ mod tests {
     }
 
     #[test]
-    fn the_sink_is_repaired_once_and_before_views() {
+    fn a_failed_view_causes_a_retry() {
         let mut recovery = Recovery::new(&commits("r"));
-        let decide = |view| recovery.decide(&database_error(), recovery.may_repair_sink(), view, HashSet::new);
-        assert_eq!([true, true, false].map(decide), [Retry, Retry, Fail]);
+        let decide = |view| recovery.decide(&database_error(), view, HashSet::new);
+        assert_eq!([true, false].map(decide), [Retry, Fail]);
         assert_eq!(recovery.repaired_views(), 1);
     }
 

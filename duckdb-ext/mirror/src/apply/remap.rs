@@ -20,7 +20,7 @@ use maniac_sink::{Sink, state};
 use crate::apply::context::Context;
 use crate::apply::loader;
 use crate::apply::loader::Progress;
-use crate::apply::mapper::Successors;
+use crate::apply::mapper::{HistoryGap, Successors};
 use crate::apply::recovery::FailedMappings;
 use crate::apply::state::MirrorState;
 use crate::load::rejects::Rejects;
@@ -47,6 +47,14 @@ pub fn apply_config(
             continue;
         }
         if differs {
+            // The history may be mapped again later.
+            let ended = former.get(&source.name).and_then(|mapping| mapping.history().ok()?);
+            let after = cx.state.version.0;
+            cx.state.mapper.gaps_mut().extend(ended.map(|history| HistoryGap {
+                history: history.name,
+                after,
+                until: None,
+            }));
             cx.state.mapper.accept(&source);
         } else if cx.state.tables.position(&key).is_some() {
             continue;

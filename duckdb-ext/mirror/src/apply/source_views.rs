@@ -9,13 +9,16 @@ use maniac_base::{Version, checksum};
 use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, Selection};
+use maniac_model::source::Commit;
 use maniac_model::sql::{Sql, literal, sql};
-use maniac_sink::{Connection, SchemaPin, Sink, Target};
-use maniac_sqlite_format::Schema;
-use maniac_translate::{Relation, Untranslatable, relation_of, translate};
+use maniac_sink::{Connection, Sink, Target, repeat_aborted};
+use maniac_sqlite_format::Table;
+use maniac_translate::{PLACEHOLDER_COLUMN, Untranslatable, placeholder};
 
 use crate::apply::state::MirrorState;
 use crate::apply::transaction::in_transaction;
+use crate::apply::view_profiles::{ViewInputs, ViewProfiles};
+use crate::load::rejects::Rejects;
 
 /// The prefix of a translated view's comment.
 const MARK: &str = "view of the source: ";
@@ -40,6 +43,7 @@ pub struct SourceViews {
     /// The lower-case schema and the name of each alias.
     aliases: BTreeSet<(String, String)>,
     statuses: Vec<SourceView>,
+    profiles: ViewProfiles,
     is_stale: bool,
 }
 
@@ -74,6 +78,34 @@ impl SourceViews {
         self.is_stale = true;
     }
 
+    /// Reads the values of applied commits. Returns true if they change how views are translated.
+    pub fn observe(&mut self, commits: &[Commit]) -> bool {
+        let has_changed = commits.iter().fold(false, |any, commit| self.profiles.apply(commit) | any);
+        self.is_stale |= has_changed;
+        has_changed
+    }
+
+    /// Gives up the placeholders that a user has replaced with a translation of their own.
+    fn release_replaced(&mut self, Connection { session, target, .. }: &Connection) {
+        let binds = |column: &'static str, name: &str| {
+            session.bind(&sql!("SELECT {column} FROM {}", target.table(name))).is_ok()
+        };
+        for SourceView { name, .. } in self.statuses.iter().filter(|view| view.reason.is_some()) {
+            let key = name.to_ascii_lowercase();
+            if self.created.contains_key(&key) && !binds(PLACEHOLDER_COLUMN, name) && binds("1", name) {
+                self.created.remove(&key);
+            }
+        }
+    }
+
+    /// Drops the placeholder of a view that has no translation, so that its name can be reused.
+    pub fn drop_placeholder(&mut self, sink: &mut dyn Sink, state: &MirrorState, name: &str) {
+        self.release_replaced(sink.connection());
+        if self.statuses.iter().any(|view| view.name.eq_ignore_ascii_case(name) && view.reason.is_some()) {
+            self.drop_view(sink, state, &name.to_ascii_lowercase());
+        }
+    }
+
     /// Drops the view, if any, that has the name of a table which the transaction will create.
     pub fn drop_conflicting_view(&self, Connection { session, target, .. }: &Connection, table: &str) -> Result<()> {
         match self.created.get(&table.to_ascii_lowercase()) {
@@ -83,7 +115,9 @@ impl SourceViews {
     }
 
     /// Drops all translated views in the current transaction.
-    pub fn clear(&mut self, Connection { session, target, .. }: &Connection) -> Result<()> {
+    pub fn clear(&mut self, connection @ Connection { session, target, .. }: &Connection) -> Result<()> {
+        self.release_replaced(connection);
+        self.profiles = ViewProfiles::default();
         for (name, _) in std::mem::take(&mut self.created).into_values() {
             session.run(&drop_statement(target, &name))?;
         }
@@ -108,87 +142,75 @@ impl SourceViews {
         &mut self,
         sink: &mut dyn Sink,
         state: &MirrorState,
+        rejects: &Rejects,
         selection: &Selection,
     ) -> Option<Vec<SourceView>> {
         if !std::mem::take(&mut self.is_stale) {
             return None;
         }
+        self.release_replaced(sink.connection());
         let schema = sink.connection().source.schema(state.version);
         let schema =
             schema.inspect_err(|error| tracing::warn!(kind = ?error.kind(), "cannot read the source's views")).ok()?;
         let rows = schema.rows.iter().filter(|row| row.kind == "view");
         let views =
             rows.filter_map(|row| Some(SourceView { name: row.name.clone(), sql: row.sql.clone()?, reason: None }));
-        let (mut views, mut relations) = (views.collect::<Vec<_>>(), BTreeMap::new());
-        // A view may read one that is defined later, so each round retries those that have failed.
-        loop {
-            let count = relations.len();
-            for view in &mut views {
-                let key = view.name.to_ascii_lowercase();
-                if !relations.contains_key(&key) {
-                    view.reason = self
-                        .create(sink, state, selection, view, &schema, &relations)
-                        .map(|relation| relations.insert(key, relation))
-                        .err();
-                }
+        let (mut views, mut current) = (views.collect::<Vec<_>>(), BTreeSet::new());
+        let find = |definition: &Table| {
+            let name = &definition.name;
+            Err(Untranslatable(match state.tables.position(name).map(|index| &state.tables[index]) {
+                None => format!("it reads {name}, which the mirror does not have"),
+                Some(_) if definition.columns.is_empty() => format!("it reads the virtual table {name}"),
+                Some(table) if table.projection.is_none() => return Ok(table.clone()),
+                Some(_) => format!("it reads {name}, which the mirror shows as its mapping says"),
+            }))
+        };
+        let (source, is_in_lake) = (&*sink.connection().source.clone(), sink.target().lake);
+        let inputs = ViewInputs { source, version: state.version, schema: &schema, find: &find, rejects, is_in_lake };
+        for view in &mut views {
+            if !selection.has(&view.name) {
+                view.reason = Some("the choice of tables leaves it out".into());
+                continue;
+            } else if state.tables.iter().any(|table| table.name.eq_ignore_ascii_case(&view.name)) {
+                view.reason = Some("a mapped table has its name".into());
+                continue;
             }
-            if relations.len() == count {
-                break;
+            let query = self.profiles.translate(&view.sql, &inputs).map_err(|reason| reason.0);
+            view.reason =
+                query.and_then(|query| self.create(sink, state, view, &query).map_err(|error| error.summary())).err();
+            let placeholder = view.reason.as_ref().map(|reason| {
+                let message = format!("the view {} of SQLite was not translated, because {reason}", view.name);
+                placeholder(&view.sql, &schema, &message)
+            });
+            if placeholder.is_none_or(|query| self.create(sink, state, view, &query).is_ok()) {
+                current.insert(view.name.to_ascii_lowercase());
             }
         }
-        let stale: Vec<String> = self.created.keys().filter(|key| !relations.contains_key(*key)).cloned().collect();
+        let stale: Vec<String> = self.created.keys().filter(|key| !current.contains(*key)).cloned().collect();
         stale.iter().for_each(|key| self.drop_view(sink, state, key));
         self.statuses = [views, self.refresh_aliases(sink, state)].concat();
         Some(self.list())
     }
 
-    /// Creates a view unless it exists with the same translation. Returns the reason if that fails.
-    fn create(
-        &mut self,
-        sink: &mut dyn Sink,
-        state: &MirrorState,
-        selection: &Selection,
-        view: &SourceView,
-        schema: &Schema,
-        views: &BTreeMap<String, Relation>,
-    ) -> std::result::Result<Relation, String> {
+    /// Creates a view unless it exists with the same query.
+    fn create(&mut self, sink: &mut dyn Sink, state: &MirrorState, view: &SourceView, query: &Sql) -> Result<()> {
         let SourceView { name, sql, .. } = view;
-        if !selection.has(name) {
-            return Err("the choice of tables leaves it out".to_string());
-        }
-        if state.tables.iter().any(|table| table.name.eq_ignore_ascii_case(name)) {
-            return Err("a mapped table has its name".to_string());
-        }
-        let catalog = |name: &str| match state.tables.position(name).zip(schema.table(name)) {
-            Some((_, definition)) if definition.columns.is_empty() => {
-                Err(Untranslatable(format!("it reads the virtual table {name}")))
-            }
-            Some((index, definition)) if state.tables[index].projection.is_none() => {
-                Ok(relation_of(&state.tables[index], definition))
-            }
-            Some(_) => Err(Untranslatable(format!("it reads {name}, which the mirror shows as its mapping says"))),
-            None => views
-                .get(&name.to_ascii_lowercase())
-                .cloned()
-                .ok_or_else(|| Untranslatable(format!("it reads {name}, which the mirror does not have"))),
-        };
-        let translation = translate(name, sql, &catalog).map_err(|reason| reason.0)?;
-        let comment = format!("{sql}\n-- translation {:016x}", checksum(translation.query.as_bytes()));
+        let comment = format!("{sql}\n-- translation {:016x}", checksum(query.as_bytes()));
         let Connection { session, target, .. } = sink.connection();
         let (key, qualified) = (name.to_ascii_lowercase(), target.table(name));
         let existing = self.created.get(&key);
         if existing.is_some_and(|(_, known)| *known == comment)
             && session.bind(&sql!("FROM {qualified} LIMIT 0")).is_ok()
         {
-            return Ok(translation.relation);
+            return Ok(());
         }
         // A view that a user has created is not replaced.
         let mut statements = Vec::from_iter(existing.map(|_| drop_statement(target, name)));
-        statements.push(sql!("CREATE VIEW {qualified} AS {}", translation.query));
+        statements.push(sql!("CREATE VIEW {qualified} AS {query}"));
         statements.push(sql!("COMMENT ON VIEW {qualified} IS {}", literal(&format!("{MARK}{comment}"))));
-        commit_ddl(sink, state.version, &format!("view {name}"), &statements).map_err(|error| error.summary())?;
+        commit_ddl(sink, state.version, &format!("view {name}"), &statements)?;
         self.created.insert(key, (name.clone(), comment));
-        Ok(translation.relation)
+        Ok(())
     }
 
     fn drop_view(&mut self, sink: &mut dyn Sink, state: &MirrorState, key: &str) {
@@ -251,14 +273,12 @@ fn drop_statement(target: &Target, name: &str) -> Sql {
 
 /// Runs statements in their own transaction, and logs a failure.
 fn commit_ddl(sink: &mut dyn Sink, version: Version, change: &str, statements: &[Sql]) -> Result<()> {
-    let outcome = SchemaPin::retry(|| {
+    let outcome = repeat_aborted(|| {
         in_transaction(sink, |sink| {
             sink.check_owner()?;
             statements.iter().try_for_each(|statement| sink.session().run(statement).map(drop))?;
             sink.set_commit_message(change, Some(version))
         })
     });
-    outcome.inspect_err(|error| tracing::warn!(kind = ?error.kind(), change, "cannot change a view"))?;
-    sink.committed_views();
-    Ok(())
+    outcome.inspect_err(|error| tracing::warn!(kind = ?error.kind(), change, "cannot change a view"))
 }

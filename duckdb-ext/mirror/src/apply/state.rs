@@ -69,6 +69,9 @@ impl MirrorState {
     /// source names before and after the commit that stops it.
     pub fn stop(&mut self, before: &str, after: &str, reason: &str) {
         let known = self.mapper.take_stopped(before);
+        if known.is_none() {
+            self.mapper.open_gap(after, self.version);
+        }
         let table = self.tables.take(before).map(|table| table.name.clone()).or(known);
         self.mapper.set_stopped(after, table, reason);
     }

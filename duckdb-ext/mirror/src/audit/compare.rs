@@ -40,9 +40,7 @@ impl Subject {
     /// Reloads the table, or recomputes the view. Returns the word for what it has done.
     pub fn repair(&self, applier: &mut Applier) -> Result<&'static str> {
         match self {
-            Subject::Table(source) => {
-                applier.repair(&Drift { tables: [source.clone()].into(), ..Drift::default() }).map(|_| "reloaded")
-            }
+            Subject::Table(source) => applier.repair(&Drift::from([source.clone()])).map(|_| "reloaded"),
             Subject::View(name) => {
                 applier.context().state.views.request_rebuild(name);
                 applier.recompute_stale_views(false).map(|()| "recomputed")

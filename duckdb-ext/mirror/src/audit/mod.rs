@@ -51,7 +51,7 @@ impl Audit {
             return Ok(Audit::default());
         }
         let connection @ Connection { session, target, branch, .. } = applier.connection();
-        let is_in_bucket = branch.directory.is_none() && !branch.location.starts_with("maniac://");
+        let is_in_bucket = branch.kind() == maniac_base::SourceKind::Bucket;
         let written = target.lake.then(|| lake_writes::by_clients(connection)).transpose()?;
         let is_suspect = |name: &String| match &written {
             Some(written) => written.contains(name),

@@ -56,7 +56,6 @@ pub fn attach(
     let catalog = target.lake.then(|| target.metadata());
     let mut continuity =
         catalog.map(|catalog| Continuity::open(&session, &target, catalog, &source.identity())).transpose()?;
-    mirror.has_catalog_server.get_or_init(|| continuity.as_ref().is_some_and(Continuity::is_on_server));
     let found = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
     drop(lake);
     options.link.iter().filter(|_| !found.missing.is_empty()).for_each(|link| link.record_loss(true));
@@ -83,14 +82,6 @@ pub fn attach(
     {
         check_flushed(&session, &link.hot, state)?;
     }
-    let stored = match (&state, &options.config) {
-        (Some(_), None) => session.with_lakes_paused(|session| Mapper::read(session, &target))?,
-        _ => None,
-    };
-    let stored = stored.and_then(|mapper| mapper.config().maintenance.direct_writes.clone());
-    let stored = stored.map(|written| written.resolve()).transpose();
-    let stored = stored.map_err(|why| Error::input(format!("config, maintenance.direct_writes: {why}")))?;
-    let direct_writes = options.direct_writes.or(stored).unwrap_or(true);
     let lake_tier = options.link.clone().filter(|link| link.lake == target).map(LakeTier::new);
     let connection = Connection {
         session,
@@ -100,9 +91,10 @@ pub fn attach(
         source,
         locators: Default::default(),
         continuity: continuity.map(Mutex::new),
-        may_have_closed_row: false.into(),
     };
-    let sink = maniac_sink::open(connection, direct_writes, options.batching.wants_low_lag(), options.link.clone())?;
+    let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+    let sink = maniac_sink::open(connection, options.batching.wants_low_lag(), options.link.clone())?;
+    drop(lake);
     let maintenance = options.maintenance.of(MaintenanceSettings::default());
     let mut applier =
         Applier::new(sink, StoredOptions { selection: options.selection.clone(), on_mismatch, maintenance });
@@ -149,8 +141,11 @@ pub fn reattach(pipeline: &mut Pipeline, mirror: &Mirror, former: &MirrorState, 
     let mut options = MirrorOptions {
         selection: selection.clone(),
         on_mismatch: Some(*on_mismatch),
-        maintenance: MaintenanceChange { every: Some(maintenance.every), keep: Some(maintenance.keep) },
-        direct_writes: None,
+        maintenance: MaintenanceChange {
+            every: Some(maintenance.every),
+            keep: Some(maintenance.keep),
+            thin_after: Some(maintenance.thin_after),
+        },
         iceberg: Some(publishes),
         batching: mirror.settings(),
         config: Some(former.mapper.config().clone()),

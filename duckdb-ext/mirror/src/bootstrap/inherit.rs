@@ -38,7 +38,14 @@ pub fn definition(
     }
     inherit_views(sink, state, &definition.views)?;
     let (source, version) = (&sink.connection().source, Version(definition.version));
+    if state.mapper.has_histories() {
+        state.mapper.gaps_mut().clone_from(&definition.gaps);
+        if !source.is_cached(version) {
+            source.fetch_history()?;
+        }
+    }
     let Some(tables) = source.tables(version).ok().filter(|_| source.head().is_ok_and(|head| version <= head)) else {
+        state.mapper.add_gaps(version, start);
         return Ok(start);
     };
     let has_same_schema = tables == source.tables(start)?;
@@ -50,7 +57,9 @@ pub fn definition(
     } else {
         !has_same_schema
     };
-    Ok(if is_needed { version } else { start })
+    let start = if is_needed { version } else { start };
+    state.mapper.add_gaps(version, start);
+    Ok(start)
 }
 
 /// Fails if the mirror has moved to another database, and has excluded a column there.

@@ -15,3 +15,4 @@ pub mod reload;
 mod resume;
 mod salvage;
 pub mod summary;
+mod upgrade;

@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
+use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mappings, MirrorTable, Names, Selection};
 use maniac_model::source::{Source, SourceTable};
-use maniac_sqlite_format::Schema;
-use maniac_translate::{Outcome, Relation, Untranslatable, relation_of, translate};
+use maniac_sqlite_format::{Schema, Table};
+use maniac_translate::{Outcome, Untranslatable};
 
 use super::reload::reject_empty_selection;
+use crate::apply::view_profiles::{ViewInputs, ViewProfiles};
+use crate::load::rejects::Rejects;
 use crate::options::MirrorOptions;
 
 /// Checks the selection and the mappings of an attach. `stored` is an existing mirror's selection.
@@ -34,7 +37,7 @@ fn check_names(source: &dyn Source, selection: &Selection, stored: &Selection, m
     let head = source.head()?;
     let (schema, tables) = (source.schema(head)?, source.tables(head)?);
     let selected: Vec<_> = tables.iter().filter(|table| selection.has_table(&table.name, table.is_virtual)).collect();
-    let views = Views { schema: &schema, selection, tables: &selected, mappings };
+    let views = Views { schema: &schema, tables: &selected, mappings };
     let is_new = |name: &String| !stored.tables.contains(name) && !stored.exclude.contains(name);
     let is_name = |name: &&String| !name.is_empty() && !name.contains(['*', '?']);
     let location = source.identity().location;
@@ -43,7 +46,8 @@ fn check_names(source: &dyn Source, selection: &Selection, stored: &Selection, m
             _ if !selection.has(name) => {
                 Some(format!("exclude_tables leaves {name} out: remove it from one of the two"))
             }
-            Some(_) => views.relation(name, &[]).err().filter(|_| is_new(name)).map(|Untranslatable(why)| {
+            Some(_) if !is_new(name) => None,
+            Some(statement) => views.check(statement, source, head).err().map(|Untranslatable(why)| {
                 format!(
                     "the view {name} cannot be mirrored, because {why}: name the tables that it reads, or leave it out"
                 )
@@ -92,7 +96,6 @@ pub fn check_selected(source: &dyn Source, selection: &Selection, mapped: &[&str
 /// Translates views before the mirror has any table.
 struct Views<'a> {
     schema: &'a Schema,
-    selection: &'a Selection,
     tables: &'a [&'a SourceTable],
     mappings: &'a Mappings,
 }
@@ -102,19 +105,16 @@ impl Views<'_> {
         self.schema.rows.iter().find(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name))?.sql.as_deref()
     }
 
-    /// `readers` are the views that lead to this name. SQLite lets them form a cycle.
-    fn relation(&self, name: &str, readers: &[&str]) -> Outcome<Relation> {
-        if let Some(sql) = self.statement(name).filter(|_| self.selection.has(name) && !readers.contains(&name)) {
-            let readers = [readers, &[name]].concat();
-            return Ok(translate(name, sql, &|input: &str| self.relation(input, &readers))?.relation);
-        }
-        let table = self.tables.iter().find(|table| table.name.eq_ignore_ascii_case(name));
-        match table.zip(self.schema.table(name)) {
-            Some((table, definition)) if !table.is_virtual && self.mappings.get(name).is_none() => {
-                Ok(relation_of(&MirrorTable::of_source(table, &mut Names::default(), &Names::default()), definition))
+    fn check(&self, statement: &str, source: &dyn Source, version: Version) -> Outcome<()> {
+        let find = |Table { name, .. }: &Table| match self.tables.iter().find(|table| table.name == *name) {
+            Some(table) if !table.is_virtual && self.mappings.get(name).is_none() => {
+                Ok(Arc::new(MirrorTable::of_source(table, &mut Names::default(), &Names::default())))
             }
             Some(_) => Err(Untranslatable(format!("it reads {name}, which is virtual or mapped"))),
             None => Err(Untranslatable(format!("it reads {name}, which the mirror does not have"))),
-        }
+        };
+        let rejects = &Rejects::default();
+        let inputs = ViewInputs { source, version, schema: self.schema, find: &find, rejects, is_in_lake: false };
+        ViewProfiles::default().translate(statement, &inputs).map(drop)
     }
 }

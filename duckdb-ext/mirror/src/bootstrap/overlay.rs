@@ -56,8 +56,7 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
         applier.state().tables.iter().filter(|table| can_fork(table)).map(|table| (**table).clone()).collect();
     let pin = Arc::new(());
     let forked = applier.transaction(|cx| {
-        let Connection { session, target, owner, .. } = cx.sink.connection();
-        state::check_owner(session, target, owner)?;
+        state::write_version(cx.sink.connection(), cx.state.version)?;
         let forked = tables.iter().cloned().map(|table| {
             let fork = cx.sink.forking()?.fork(&table, reader, &pin)?;
             Ok((table, fork))
@@ -69,7 +68,6 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
         applier.mark_in_doubt();
     }
     let tables = forked?;
-    applier.context().sink.invalidate();
     applier.committed_schema_change();
     Ok(ForkedMirror {
         of: applier.source().identity(),
@@ -156,7 +154,6 @@ impl Overlay {
         let table = tables.table(index);
         (table.columns, table.projection) = (base.columns.clone(), base.projection.clone());
         sink.forking()?.create_overlay(fork, table)?;
-        sink.choose_storage(table, &changes)?;
         let handle = transform(sink.connection(), table, rejects, &mut changes, forked.on_mismatch, self.at())?;
         if sink.write(table, &changes)? != Outcome::Applied {
             return sink.drop_table(&table.name, false).map(|()| None);

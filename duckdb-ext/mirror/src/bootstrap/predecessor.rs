@@ -10,12 +10,13 @@ use maniac_model::error::Result;
 use maniac_model::schema::{BACKUP_TABLE, History, Lineage, Mappings, STATE_TABLE};
 use maniac_model::source::Identity;
 use maniac_model::sql::{literal, sql};
+use maniac_sink::Target;
 use maniac_sink::state::{self, State};
-use maniac_sink::{Target, applied_version};
+use maniac_sink::upgrade::applied_version;
 use maniac_views::ViewDefinitions;
 use serde::{Deserialize, Serialize};
 
-use crate::apply::mapper::Mapper;
+use crate::apply::mapper::{HistoryGap, Mapper};
 
 /// The parts of a mirror that cannot be derived from its source.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -27,6 +28,8 @@ pub struct Definition {
     pub views: ViewDefinitions,
     /// See `Mapper::resynced_ms`.
     pub resynced_ms: i64,
+    #[serde(default)]
+    pub gaps: Vec<HistoryGap>,
 }
 
 impl Definition {
@@ -43,6 +46,7 @@ impl Definition {
             lineage: mapper.lineage().clone(),
             views,
             resynced_ms: mapper.resynced_ms(),
+            gaps: mapper.gaps().to_vec(),
         })
     }
 

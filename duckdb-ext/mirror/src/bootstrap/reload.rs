@@ -83,6 +83,7 @@ pub fn load_tables(
     over: Option<&Overlay>,
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
+    cx.sink.mark_unrepeatable();
     let mut attached = Vec::new();
     cx.state.tables = tables;
     for index in 0..cx.state.tables.len() {
@@ -127,6 +128,7 @@ pub fn replace_tables(
     cx.state.views.clear(&mut *cx.sink)?;
     state::rebase(cx.sink.connection(), at, &cx.options.selection)?;
     common.map_or(Ok(()), |common| history::abandon_versions(cx.sink, &mut cx.state.mapper, common, at))?;
+    cx.state.mapper.add_gaps(common.unwrap_or(cx.state.version), at);
     let successors = remap::follow_missed_migrations(cx, at)?;
     let selected = cx.selected_tables(at)?;
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &selected)?;

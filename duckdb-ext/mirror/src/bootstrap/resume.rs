@@ -2,31 +2,29 @@
 
 use std::sync::Arc;
 
-use maniac_base::{Kind, Version};
+use maniac_base::{Kind, Presence, Version};
 use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mappings, VIEWS_TABLE, renew};
 use maniac_model::source::SourceTable;
-use maniac_model::sql::Sql;
 use maniac_sink::state::{self, State};
-use maniac_sink::{
-    Connection, Drift, MaintenanceChange, Owner, Target, applied_time, applied_version, indexes, is_alive, upsert,
-};
+use maniac_sink::upgrade::{applied_time, applied_version, fence_tables};
+use maniac_sink::{Connection, Drift, MaintenanceChange, Owner, Target, indexes, is_alive, upsert};
 use maniac_views::Functions;
 
 use crate::apply::applier::Applier;
 use crate::apply::context::table_filter;
 use crate::apply::loader::Progress;
 use crate::apply::{remap, repair};
-use crate::bootstrap::reload;
 use crate::bootstrap::salvage::{self, Inspection};
 use crate::bootstrap::summary::count_rows;
+use crate::bootstrap::{reload, upgrade};
 use crate::load::expressions::form;
 use crate::load::rejects::Rejects;
 use crate::load::stats::LoadedTable;
 
-/// How often a takeover from a compacting owner is tried while other clients commit first.
-const TAKEOVER_ATTEMPTS: u32 = 20;
+/// How often a takeover is tried while batches of the previous owner commit first.
+const TAKEOVER_ATTEMPTS: u32 = 10;
 
 pub fn resume(
     applier: &mut Applier,
@@ -36,13 +34,8 @@ pub fn resume(
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
     let Some(state) = &found.state else { return salvage::rebuild(applier, found, progress) };
-    let (applied, common) = check_source(applier.connection(), state, resync)?;
+    let (applied, presence) = check_source(applier, state, resync)?;
     applier.context().state.version = applied;
-    let is_unverifiable = {
-        let Connection { session, target, branch, source, .. } = applier.connection();
-        let time = applied_time(session, target, branch, state)?;
-        time.is_some_and(|time| source.is_unverifiable(applier.version(), time))
-    };
     let options = applier.options_mut();
     options.maintenance = maintenance.of(state.maintenance);
     if options.selection.is_all() {
@@ -59,7 +52,9 @@ pub fn resume(
     }
     take_ownership(applier, state)?;
     let trusted = drop_untrusted_indexes(applier)?;
+    let inlined = if found.missing.is_empty() { upgrade::replace_inlined_tables(applier)? } else { Default::default() };
     if resync {
+        let common = if let Presence::Absent { common } = presence { Some(common) } else { None };
         return reload::start_over(applier, common, progress);
     }
     // In a lake, another process may have advanced the mirror until it was fenced.
@@ -69,25 +64,23 @@ pub fn resume(
             outcome => outcome?,
         }
     }
+    if state.open_since.is_some() {
+        applier.transaction(|cx| {
+            state::write_version(cx.sink.connection(), cx.state.version)?;
+            cx.set_commit_message("state row closed")
+        })?;
+    }
     salvage::drop_derived_tables(applier, &found.missing)?;
     let cx = applier.context();
-    let mut drift = repair::find_drift(cx.sink, cx.state, cx.rejects)?;
-    let unreadable = applier.state().tables.iter().filter(|table| found.missing.contains_key(&table.name));
-    drift.tables.extend(unreadable.map(|table| table.source.clone()));
-    if drift.metadata || drift.rejects {
-        let loaded = applier.transaction_isolating_failures(&|_, _| false, |cx, failed| {
-            repair::recreate_internal_tables(cx, true, true)?;
-            reload::replace_tables(cx, None, failed, progress)
-        })?;
-        applier.committed_schema_change();
-        return Ok(loaded);
-    }
+    let mut drift = cx.sink.find_drift(&cx.state.tables, cx.state.version)?;
+    let needs_reload = |name: &String| found.missing.contains_key(name) || inlined.contains(name);
+    drift.extend(cx.state.tables.iter().filter(|table| needs_reload(&table.name)).map(|table| table.source.clone()));
     let version = applier.version();
     match applier.context().selected_tables(version) {
         // The mirror was detached for longer than the store's retention.
         Err(Error::HistoryPruned(_)) => return reload::start_over(applier, None, progress),
         // A tag or a checkpoint has kept the version, but it may be that of a restored store.
-        Ok(_) if is_unverifiable => return reload::start_over(applier, None, progress),
+        Ok(_) if presence == Presence::Unknown => return reload::start_over(applier, None, progress),
         sources => validate_tables(applier, &sources?, drift, progress)?,
     }
     let tables = applier.state().tables.clone();
@@ -107,19 +100,32 @@ pub fn resume(
     row_counts(applier)
 }
 
-/// Returns the applied version. If the source lacks it, fails, or with `resync` also returns the
-/// last version that the source and the mirror share.
-fn check_source(connection: &Connection, state: &State, resync: bool) -> Result<(Version, Option<Version>)> {
-    let Connection { session, target, branch, .. } = connection;
+/// Returns the applied version, and whether the source has that commit. Fails if it does not,
+/// unless `resync` is set.
+fn check_source(applier: &Applier, state: &State, resync: bool) -> Result<(Version, Presence)> {
+    let Connection { session, target, branch, source, .. } = applier.connection();
     let applied = applied_version(session, target, branch, state)?.unwrap_or(state.version);
-    match divergence(connection, state, applied)? {
-        Some((_, reason)) if !resync => Err(Error::input(format!(
-            "{} {reason}. Attach it with resync := true, which recopies its tables and keeps its mappings, \
-                     histories and views, or choose another schema with schema := '...'",
-            target.display_name()
-        ))),
-        diverged => Ok((applied, diverged.map(|(common, _)| common))),
+    let mut presence = Presence::Absent { common: Version(0) };
+    if (&state.store, state.branch_id) == (&branch.store, branch.branch_id) {
+        if applier.state().mapper.has_histories() && !source.is_cached(applied) {
+            source.fetch_history()?;
+        }
+        let time_ms = applied_time(session, target, branch, state)?;
+        presence = match source.find_commit(applied, time_ms)? {
+            // The entry had already been pruned when the tables were loaded.
+            Presence::Unknown if time_ms.is_none() && source.time_of(applied).is_none() => Presence::Present,
+            presence => presence,
+        };
     }
+    if resync || !matches!(presence, Presence::Absent { .. }) {
+        return Ok((applied, presence));
+    }
+    Err(Error::input(format!(
+        "{} {}. Attach it with resync := true, which recopies its tables and keeps its mappings, histories and \
+         views, or choose another schema with schema := '...'",
+        target.display_name(),
+        divergence(applier.connection(), state, applied)?
+    )))
 }
 
 /// Reads the mirror's metadata, and fences its previous owner.
@@ -132,9 +138,15 @@ fn take_ownership(applier: &mut Applier, state: &State) -> Result<()> {
         cx.state.views.set_functions(Arc::new(functions));
         cx.state.read_views(cx.sink.connection())?;
     }
-    match state.compacting {
-        Some(_) => claim_beside_compaction(applier, state)?,
-        None => claim(applier, state)?,
+    for attempt in 1.. {
+        match claim(applier, state) {
+            Ok(()) => break,
+            Err(error)
+                if attempt < TAKEOVER_ATTEMPTS
+                    && error.kind() == Kind::Busy
+                    && applier.sink().target().is_in_postgres() => {}
+            Err(error) => return Err(error),
+        }
     }
     *applier.context().rejects = Rejects::open(applier.sink().session(), applier.sink().target())?;
     Ok(())
@@ -144,26 +156,11 @@ fn claim(applier: &mut Applier, state: &State) -> Result<()> {
     applier.transaction(|cx| {
         let Connection { session, target, owner, .. } = cx.sink.connection();
         state::claim(session, target, owner, state, cx.options)?;
-        cx.sink.fence(&cx.state.tables)?;
+        if state.open_since.is_some() {
+            session.with_writers_paused(|session| fence_tables(session, target))?;
+        }
         cx.sink.set_commit_message("attached", None)
     })
-}
-
-/// Claims the mirror without DuckLake's retries, which could replay the update of a state row that
-/// the previous owner has meanwhile moved to another file.
-fn claim_beside_compaction(applier: &mut Applier, state: &State) -> Result<()> {
-    let retries = applier.sink().session().value("SELECT current_setting('ducklake_max_retry_count')::VARCHAR")?;
-    applier.sink().session().set("ducklake_max_retry_count", 0)?;
-    let mut attempts = TAKEOVER_ATTEMPTS;
-    let outcome = loop {
-        attempts -= 1;
-        match claim(applier, state) {
-            Err(error) if attempts > 0 && error.kind() == Kind::Busy => {}
-            outcome => break outcome,
-        }
-    };
-    applier.sink().session().set("ducklake_max_retry_count", Sql::unchecked(retries.unwrap_or_default()))?;
-    outcome
 }
 
 /// Compares the stored tables with the source and the sink, and reloads those that differ.
@@ -179,7 +176,7 @@ fn validate_tables(applier: &mut Applier, sources: &[SourceTable], drift: Drift,
     let Connection { session, target, .. } = cx.sink.connection();
     let mut drifted = session.with_lakes_paused(|session| upsert::drifted_tables(session, target, &cx.state.tables))?;
     drifted.extend(renewed);
-    drifted.extend(drift.tables);
+    drifted.extend(drift);
     if !drifted.is_empty() || cx.state.tables.len() < known {
         applier.transaction_isolating_failures(&|_, _| false, |cx, failed| {
             repair::on_attach(cx, &drifted, failed, &stored, progress)
@@ -236,26 +233,20 @@ pub fn configure_ahead(applier: &mut Applier, mut config: Config, progress: Prog
     applier.reconfigure(&is_required, |cx, failed| remap::apply_config(cx, config.clone(), failed, progress))
 }
 
-/// If the source lacks the mirror's `version`, returns their last common version and a description.
-fn divergence(connection: &Connection, state: &State, version: Version) -> Result<Option<(Version, String)>> {
-    let Connection { session, target, branch: identity, source, .. } = connection;
+/// Describes why the source lacks the mirror's `version`.
+fn divergence(
+    Connection { branch: identity, source, .. }: &Connection,
+    state: &State,
+    version: Version,
+) -> Result<String> {
     if state.store == identity.store && state.branch_id == identity.branch_id {
         let (head, location) = (source.head()?, &identity.location);
-        let common = applied_time(session, target, identity, state)?.and_then(|time| source.diverged_at(version, time));
         return Ok(match version > head {
-            true => Some((
-                common.unwrap_or(head),
-                format!("shows version {version} and {location} is at {head}: the store is older than its mirror"),
-            )),
-            false => common.map(|common| {
-                (
-                    common,
-                    format!(
-                        "shows a version {version} that {location} does not have: the store went back to a backup, \
-                         and has another history"
-                    ),
-                )
-            }),
+            true => format!("shows version {version} and {location} is at {head}: the store is older than its mirror"),
+            false => format!(
+                "shows a version {version} that {location} does not have: the store went back to a backup, and has \
+                 another history"
+            ),
         });
     }
     let (was, now) = ((&state.branch, &state.location), (&identity.branch, &identity.location));
@@ -269,7 +260,7 @@ fn divergence(connection: &Connection, state: &State, version: Version) -> Resul
         (true, false) => format!("a store that was at {} before, not the one that is there now", now.1),
         (false, _) => format!("branch {} of {}, not branch {} of {}", was.0, was.1, now.0, now.1),
     };
-    Ok(Some((Version(0), format!("mirrors {which}"))))
+    Ok(format!("mirrors {which}"))
 }
 
 /// Fails if a running local process owns the mirror.

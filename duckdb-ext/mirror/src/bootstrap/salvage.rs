@@ -83,7 +83,7 @@ impl Inspection {
                     give_up(&mut found.missing, &history.name)?;
                 }
             }
-            // The current state row may be inlined, and the files then hold only its past.
+            // Without its missing file, the state table can be read.
             found.missing.get(STATE_TABLE).map_or(Ok(()), |ids| files.abandon(session, ids))?;
         }
         match session.with_lakes_paused(|session| state::find(session, target)) {
@@ -140,7 +140,7 @@ pub fn rebuild(applier: &mut Applier, found: &Inspection, progress: Progress) ->
     cx.state.read_views(connection)?;
     cx.state.version = found.state.as_ref().map_or_else(|| cx.source.head(), |state| Ok(state.version))?;
     let loaded = applier.transaction_isolating_failures(&|_, _| false, |cx, failed| {
-        repair::recreate_internal_tables(cx, true, true)?;
+        repair::recreate_internal_tables(cx)?;
         if !knows_tables {
             cx.state.tables = reload::plan_tables(cx, cx.source.head()?, failed, false)?;
         }

@@ -4,10 +4,9 @@ use maniac_base::Version;
 use maniac_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::{OnMismatch, Selection, Tables};
-use maniac_model::source::Identity;
 use maniac_model::sql::sql;
 use maniac_sink::state::{self, State};
-use maniac_sink::{MaintenanceSettings, Target, applied_version};
+use maniac_sink::{MaintenanceSettings, Target};
 
 use crate::load::stats::{LoadedTable, WriteStats};
 
@@ -30,13 +29,12 @@ impl MirrorSummary {
     ///
     /// # Errors
     /// Fails if the mirror's metadata or one of its tables cannot be read.
-    pub fn read(session: &Session, target: &Target, of: &Identity) -> Result<MirrorSummary> {
+    pub fn read(session: &Session, target: &Target) -> Result<MirrorSummary> {
         session.run("BEGIN")?;
         let summary = (|| {
             let state = state::read(session, target)?;
-            let version = applied_version(session, target, of, &state)?.unwrap_or(state.version);
             let tables = count_rows(session, target, &state::read_tables(session, target)?)?;
-            let State { selection, on_mismatch, maintenance, .. } = state;
+            let State { selection, on_mismatch, maintenance, version, .. } = state;
             Ok(MirrorSummary { selection, on_mismatch, maintenance, version, tables })
         })();
         // The transaction is read-only, so a failed rollback loses nothing.

@@ -47,7 +47,7 @@ impl BoundQuery for AllBranchesQuery {
         let mut branches: BTreeMap<String, Sql> = BTreeMap::new();
         for (mirror, tables) in &known {
             // A branch may have several mirrors.
-            let branch = mirror.source.branch_name();
+            let branch = mirror.source.identity().branch;
             if !branches.contains_key(&branch) && references.iter().all(|reference| has(tables, &reference.table)) {
                 let sources = references.iter().map(|named| (named.clone(), mirror.target.table(&named.table)));
                 let query = replace(sql.trim_end().trim_end_matches(';'), sources.collect())?;
@@ -55,10 +55,18 @@ impl BoundQuery for AllBranchesQuery {
                 branches.insert(branch, sql!("({query}\n)"));
             }
         }
-        let mut names = Names::default();
-        for query in branches.values() {
-            let columns = session.query(&sql!("SELECT column_name FROM (DESCRIBE FROM {query})"))?;
-            columns.iter().flatten().flatten().for_each(|column| names.keep(column));
+        let (mut names, mut types) = (Names::default(), BTreeMap::new());
+        for (branch, query) in &branches {
+            for row in session.query(&sql!("SELECT column_name, column_type FROM (DESCRIBE FROM {query})"))? {
+                let Ok([Some(column), Some(own)]) = <[_; 2]>::try_from(row) else { continue };
+                let (first, known) = types.entry(column.to_ascii_lowercase()).or_insert((branch, own.clone()));
+                if (own == "VARCHAR") != (known == "VARCHAR") {
+                    return Err(Error::input(format!(
+                        "the column {column} is {known} on the branch {first}, and {own} on {branch}: cast it in the query"
+                    )));
+                }
+                names.keep(&column);
+            }
         }
         let name = ident(&names.claim("branch"));
         let rows = branches.iter().map(|(branch, query)| {

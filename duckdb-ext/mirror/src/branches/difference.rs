@@ -11,7 +11,7 @@ use maniac_model::schema::{ColumnType, MirrorTable, Names, Tables, fit};
 use maniac_model::source::Value;
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::netting::net;
-use maniac_sink::{applied_version, state, upsert};
+use maniac_sink::{state, upsert};
 use parking_lot::Mutex;
 
 use crate::mirror::Mirror;
@@ -130,8 +130,7 @@ fn no_row(mirror: &Mirror, table: &MirrorTable) -> Sql {
 
 fn version_and_tables(session: &Session, mirror: &Mirror) -> Result<(Version, Tables)> {
     let state = state::read(session, &mirror.target)?;
-    let version = applied_version(session, &mirror.target, &mirror.source.identity(), &state)?;
-    Ok((version.unwrap_or(state.version), state::read_tables(session, &mirror.target)?))
+    Ok((state.version, state::read_tables(session, &mirror.target)?))
 }
 
 fn statement((old, old_rows): (&MirrorTable, &Sql), (new, new_rows): (&MirrorTable, &Sql)) -> Sql {

@@ -15,6 +15,7 @@ use maniac_sink::{Connection, RowWriter, Target};
 use parking_lot::Mutex;
 
 use crate::load::expressions::bind;
+use crate::load::narrow::narrowed;
 use crate::load::rejects;
 use crate::load::rejects::Rejects;
 use crate::load::stats::WriteStats;
@@ -51,10 +52,17 @@ pub struct CopyJob {
     counter: Arc<CopyProgress>,
     /// The number of values that were rounded to fit their column's type.
     rounded: AtomicU64,
-    /// For each column, whether a value did not fit its type.
-    mismatches: Vec<AtomicBool>,
+    findings: Vec<Findings>,
     /// The first error that has aborted the copy.
     failure: Mutex<Option<Error>>,
+}
+
+/// The kinds of values that a copy has met in one column.
+#[derive(Default)]
+struct Findings {
+    needs_wider_type: AtomicBool,
+    has_rejects: AtomicBool,
+    has_numeric_times: AtomicBool,
 }
 
 /// The result of a `_maniac_copy` call.
@@ -73,9 +81,9 @@ impl CopyJob {
         on_mismatch: OnMismatch,
         counter: Arc<CopyProgress>,
     ) -> CopyJob {
-        let mismatches = table.columns.iter().map(|_| AtomicBool::new(false)).collect();
+        let findings = table.columns.iter().map(|_| Findings::default()).collect();
         let (rounded, failure) = (AtomicU64::new(0), Mutex::default());
-        CopyJob { scan, table: table.clone(), output, on_mismatch, counter, rounded, mismatches, failure }
+        CopyJob { scan, table: table.clone(), output, on_mismatch, counter, rounded, findings, failure }
     }
 
     /// Creates a job for a query, which reports no progress.
@@ -83,10 +91,29 @@ impl CopyJob {
         CopyJob::new(scan, table, CopyOutput::Rows, on_mismatch, Arc::default())
     }
 
-    /// Returns the indexes of the columns that had a mismatched value.
-    pub(crate) fn mismatches(&self) -> impl Iterator<Item = usize> {
-        let mismatches = self.mismatches.iter().enumerate().filter(|(_, met)| met.load(Ordering::Relaxed));
-        mismatches.map(|(index, _)| index)
+    fn columns_with(&self, flag: fn(&Findings) -> &AtomicBool) -> Vec<usize> {
+        (0..self.findings.len()).filter(|index| flag(&self.findings[*index]).load(Ordering::Relaxed)).collect()
+    }
+
+    /// Returns the indexes of the columns that need a wider type.
+    pub(crate) fn columns_to_widen(&self) -> Vec<usize> {
+        self.columns_with(|findings| &findings.needs_wider_type)
+    }
+
+    /// Returns true if a value that does not fit its column belongs in the rejects table.
+    pub fn rejects(&self, column: usize, value: &BorrowedValue<'_>) -> bool {
+        self.on_mismatch.rejects(&self.table, column, value)
+    }
+
+    /// Records whether the column reads one of these values as a time although it is a number.
+    pub fn find_numeric_times<'v>(&self, index: usize, mut values: impl Iterator<Item = BorrowedValue<'v>>) {
+        let (column, flag) = (&self.table.columns[index], &self.findings[index].has_numeric_times);
+        if column.column_type.is_temporal()
+            && !flag.load(Ordering::Relaxed)
+            && values.any(|value| column.is_numeric_time(&value))
+        {
+            flag.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Returns the error that has aborted the copy, if any.
@@ -109,7 +136,9 @@ impl CopyJob {
             return Ok(rounded);
         }
         if self.on_mismatch.of(&self.table.columns[column]) != OnMismatch::Error {
-            self.mismatches[column].store(true, Ordering::Relaxed);
+            let Findings { has_rejects, needs_wider_type, .. } = &self.findings[column];
+            let flag = if self.rejects(column, value) { has_rejects } else { needs_wider_type };
+            flag.store(true, Ordering::Relaxed);
             return Ok(Value::Null);
         }
         self.abort(rejects::mismatch_error(&self.table, column, value, key()))
@@ -151,7 +180,11 @@ pub fn widen(
     let mut reader = source.scan(at, &table.source)?.reader(columns);
     let census = |index: &usize| {
         let column = &table.columns[*index];
-        ValueProfile::of(column.column_type, on_mismatch.rounds(column, table.in_key(*index)))
+        ValueProfile::of(column.column_type, on_mismatch.rounds(column, table.in_key(*index))).under(
+            on_mismatch,
+            table,
+            *index,
+        )
     };
     let mut censuses: Vec<ValueProfile> = columns.iter().map(census).collect();
     ValueProfile::count_all(&mut censuses, &mut *reader)?;
@@ -162,7 +195,12 @@ pub fn widen(
             ColumnType::Untyped | ColumnType::Blob if table.is_read(*index) => ColumnType::Varchar,
             _ => census.next_type(column, target.has_hugeint()),
         };
-        table.columns[*index].widen(wider);
+        // One transaction may have converted all values back, as from milliseconds to texts.
+        let may_narrow = wider == ColumnType::Varchar && !column.narrower.is_empty() && !table.is_read(*index);
+        match (may_narrow && table.history().is_none()).then(|| narrowed(source, at, table, *index)).transpose()? {
+            Some(Some(declared)) => table.columns[*index] = declared,
+            _ => table.columns[*index].widen(wider),
+        }
     }
     bind(session, target, table)
 }
@@ -194,15 +232,16 @@ pub fn copy_table(
         prefer_order(session, order.is_some())?;
         let order = order.unwrap_or_default();
         let fill = sql!("INSERT INTO {} FROM {rows}{order}", target.table(&table.name));
-        let filled = writer.fill(table, source, at, &fill);
+        let filled = writer.fill(table, &fill);
         if let Some(failure) = job.failure.lock().take() {
             return Err(failure);
         }
         copied.rows = filled?;
-        let mismatches = job.mismatches.iter().enumerate().filter(|(_, met)| met.load(Ordering::Relaxed));
-        let (rejected, widened): (Vec<usize>, Vec<usize>) =
-            mismatches.map(|(index, _)| index).partition(|index| on_mismatch.rejects(table, *index));
+        let (rejected, widened) = (job.columns_with(|findings| &findings.has_rejects), job.columns_to_widen());
         if widened.is_empty() {
+            for (column, findings) in table.columns.iter_mut().zip(&job.findings) {
+                column.has_numeric_times = findings.has_numeric_times.load(Ordering::Relaxed);
+            }
             copied.rounded = job.rounded.load(Ordering::Relaxed);
             writer.filled(table, copied.rows)?;
             if !rejected.is_empty() {

@@ -2,7 +2,7 @@
 
 use maniac_base::Version;
 use maniac_model::error::Result;
-use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable, ValueProfile, fit};
+use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable, OnMismatch, ValueProfile, fit};
 use maniac_model::source::{Commit, RowChange, Source, Value};
 
 const ROWS_PER_READ: usize = 2048;
@@ -60,12 +60,13 @@ pub fn narrowed(source: &dyn Source, at: Version, table: &MirrorTable, index: us
     let column = MirrorColumn { column_type, narrower: Vec::new(), ..table.columns[index].clone() };
     let mut reader = source.scan(at, &table.source)?.reader(&[index]);
     // An untyped column of texts is a VARCHAR either way, so only numbers are worth a reload.
-    let (mut census, mut fits) = (ValueProfile::of(column_type, None), !column.is_inferred());
+    let (mut census, mut fits) =
+        (ValueProfile::of(column_type, None).under(OnMismatch::Widen, table, index), !column.is_inferred());
     let is_text = table.columns[index].column_type == ColumnType::Varchar;
     while fits || is_text && !census.is_decided() {
         let count = reader.read(ROWS_PER_READ, &mut |_, rows| {
             for value in (0..rows.len()).map(|row| rows.value(row, 0)) {
-                fits &= fit(&value, column_type).is_some();
+                fits &= fit(&value, column_type).is_some() || OnMismatch::Widen.rejects(table, index, &value);
                 census.count(&value);
             }
             Ok(())

@@ -4,7 +4,7 @@
 //! the source row has the value, so the mirror and its rejects together equal the source. Rejects
 //! from an earlier policy are kept up to date too.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use maniac_base::Version;
 use maniac_host::{Session, TableWriter};
@@ -25,6 +25,9 @@ const RESOLVED_TABLE: &str = "_maniac_settled";
 #[derive(Debug, Default)]
 pub struct Rejects {
     tables: HashSet<String>,
+    /// The columns of each table that had rejected values at the last refresh.
+    columns: HashMap<String, HashSet<String>>,
+    is_stale: std::cell::Cell<bool>,
 }
 
 /// The result of applying the mismatch policy to a table's changes.
@@ -50,7 +53,30 @@ impl Rejects {
     pub fn open(session: &Session, target: &Target) -> Result<Rejects> {
         let names = session.query(&sql!("SELECT DISTINCT table_name FROM {}", target.table(REJECTS_TABLE)));
         let names = names.map_err(|error| state::unreadable(session, target, &error))?;
-        Ok(Rejects { tables: names.into_iter().flatten().flatten().collect() })
+        let tables: HashSet<String> = names.into_iter().flatten().flatten().collect();
+        Ok(Rejects { is_stale: (!tables.is_empty()).into(), tables, columns: HashMap::new() })
+    }
+
+    /// Reads which columns have rejected values, between transactions. Returns true if they differ.
+    pub fn refresh(&mut self, Connection { session, target, .. }: &Connection) -> Result<bool> {
+        if !self.is_stale.get() {
+            return Ok(false);
+        }
+        let (mut columns, rejects) = (HashMap::<_, HashSet<_>>::new(), target.table(REJECTS_TABLE));
+        for row in session
+            .query(&sql!("SELECT DISTINCT table_name, column_name FROM {rejects} WHERE value_type IS NOT NULL"))?
+        {
+            if let Ok([Some(table), column]) = <[_; 2]>::try_from(row) {
+                columns.entry(table).or_default().extend(column);
+            }
+        }
+        self.is_stale.set(false);
+        Ok(std::mem::replace(&mut self.columns, columns) != self.columns)
+    }
+
+    /// Returns true if a column had rejected values at the last refresh.
+    pub fn has(&self, table: &str, column: &str) -> bool {
+        self.columns.get(table).is_some_and(|columns| columns.contains(column))
     }
 
     pub fn may_have(&self, table: &str) -> bool {
@@ -60,11 +86,13 @@ impl Rejects {
     /// Records that a table may have rejects.
     pub fn mark(&mut self, table: &str) {
         self.tables.insert(table.to_string());
+        self.is_stale.set(true);
     }
 
     /// Deletes the rejects of a table that is dropped or reloaded.
     pub fn delete(&self, Connection { session, target, .. }: &Connection, table: &str) -> Result<()> {
         if self.may_have(table) {
+            self.is_stale.set(true);
             let name = literal(table);
             session.run(&sql!("DELETE FROM {} WHERE table_name = {name}", target.table(REJECTS_TABLE)))?;
         }
@@ -98,18 +126,23 @@ impl Rejects {
             let (key, net) = &changes.changes[*change];
             return Err(mismatch_error(table, *column, value_of(net, *column), key.iter().cloned()));
         }
-        let mut widened: Vec<usize> = mismatches.iter().map(|(_, column)| *column).collect();
-        widened.retain(|column| !on_mismatch.rejects(table, *column));
+        let needs_wider_type = |(change, column): &&(usize, usize)| {
+            !on_mismatch.rejects(table, *column, value_of(&changes.changes[*change].1, *column))
+        };
+        let mut widened: Vec<usize> = mismatches.iter().filter(needs_wider_type).map(|(_, column)| *column).collect();
         widened.sort_unstable();
         widened.dedup();
         if !widened.is_empty() {
             return Ok(Resolution::Widen(widened));
         }
-        if self.may_have(&table.name) {
-            remove(session, target, table, changes)?;
+        let replaces_values = || changes.changes.iter().any(|(_, net)| !matches!(net, Net::Insert(_)));
+        if self.may_have(&table.name) && replaces_values() && remove(session, target, table, changes)? > 0 {
+            self.is_stale.set(true);
         }
         if !mismatches.is_empty() {
             add(session, target, table, changes, &mismatches, at)?;
+        }
+        if mismatches.iter().any(|(_, column)| !self.has(&table.name, &table.columns[*column].name)) {
             self.mark(&table.name);
         }
         Ok(Resolution::Fitting { rounded, rejected: mismatches.len() as u64 })
@@ -217,8 +250,8 @@ fn value_in(net: &mut Net, column: usize) -> Option<&mut Value> {
     }
 }
 
-/// Deletes the rejects of deleted rows, replaced rows and updated values.
-fn remove(session: &Session, target: &Target, table: &MirrorTable, changes: &NetTable) -> Result<()> {
+/// Deletes the rejects of deleted rows, replaced rows and updated values. Returns their number.
+fn remove(session: &Session, target: &Target, table: &MirrorTable, changes: &NetTable) -> Result<u64> {
     session.run(&sql!("CREATE OR REPLACE TEMP TABLE {} (key VARCHAR, column_name VARCHAR)", ident(RESOLVED_TABLE)))?;
     let mut writer = TableWriter::open(session, "temp", "main", RESOLVED_TABLE)?;
     for (key, net) in &changes.changes {
@@ -241,8 +274,7 @@ fn remove(session: &Session, target: &Target, table: &MirrorTable, changes: &Net
         target.table(REJECTS_TABLE),
         ident(RESOLVED_TABLE),
         literal(&table.name)
-    ))?;
-    Ok(())
+    ))
 }
 
 /// Writes the mismatched values to the rejects table, and replaces them with NULL.

@@ -85,6 +85,8 @@ impl Migration {
                 "view {name} is deferred: maniac_view replaces its query in the background"
             )));
         }
+        let partition_by = if asked.partition_by.is_empty() { &view.partition_by } else { asked.partition_by };
+        let asked = &ViewRequest { partition_by, ..*asked };
         applier.context().state.views.set_functions(functions);
         let plan = applier.state().views.plan(applier.connection(), &applier.state().tables, asked)?;
         self.commit(applier, &new, &|cx| {
@@ -188,8 +190,7 @@ impl Migration {
         }
         self.failures += 1;
         tracing::warn!(kind = ?error.kind(), table = evolution.table, failures = self.failures, "evolution step failed");
-        let cx = applier.context();
-        if !cx.sink.recover(&error, cx.state.version)? && error.is_value_error() || self.failures >= MAX_FAILURES {
+        if error.is_value_error() || self.failures >= MAX_FAILURES {
             let reason = error.to_string().replace(&evolution.shadow_name(), &evolution.table);
             self.end(applier, evolution, Stage::Failed(reason))?;
         }
@@ -203,10 +204,10 @@ impl Migration {
         };
         let stepped = applier.transaction(|cx| {
             cx.sink.check_owner()?;
+            cx.sink.mark_unrepeatable();
             let stepped = shadow.step(cx.sink, cx.rejects, cx.state.version)?;
             cx.set_commit_message(&format!("{} evolves", evolution.table)).map(|()| stepped)
         })?;
-        applier.context().sink.invalidate();
         match stepped {
             StepOutcome::Ready => return self.swap(applier, evolution, &shadow.table).map(|()| true),
             StepOutcome::Outdated => shadow = begin_shadow(&applier.context(), evolution, false)?,
@@ -308,10 +309,9 @@ impl Migration {
         work: &dyn Fn(&mut Context) -> Result<()>,
     ) -> Result<()> {
         applier.reconfigure(&|_, _| true, |cx, _| {
-            cx.sink.check_owner()?;
             work(cx)?;
             cx.state.mapper.write_evolution(cx.sink.connection(), evolution)?;
-            state::persist_watermark(cx.sink.connection(), cx.state.version, false)?;
+            state::write_version(cx.sink.connection(), cx.state.version)?;
             cx.state.mapper.write(cx.sink)?;
             cx.set_commit_message(&format!("{} evolves", evolution.table))
         })?;

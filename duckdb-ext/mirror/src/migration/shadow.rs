@@ -141,7 +141,6 @@ impl Shadow {
         rejects: &mut Rejects,
         changes: &mut NetTable,
     ) -> Result<bool> {
-        sink.choose_storage(&self.table, changes)?;
         let Connection { session, target, .. } = sink.connection();
         let resolution =
             rejects.resolve_mismatches(sink.connection(), &self.table, changes, self.on_mismatch, self.version)?;
@@ -166,7 +165,7 @@ impl Shadow {
             })?;
             let (_handle, from) = job.register(session);
             let fill = sql!("INSERT INTO {} FROM {}", target.table(&table.name), table.rows_of(&from));
-            sink.fill(table, &*self.source, self.version, &fill)?;
+            sink.fill(table, &fill)?;
             self.phase = Phase::Filling(reader);
         }
         Ok(StepOutcome::Advanced)

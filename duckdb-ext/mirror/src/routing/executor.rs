@@ -9,7 +9,7 @@ use maniac_host::Activity;
 use maniac_host::sessions::Sessions;
 use maniac_model::error::Error;
 use maniac_route::protocol::{Answer, Refusal, Request};
-use maniac_translate::{RoutedQuery, Untranslatable, exact_relation};
+use maniac_translate::{RoutedQuery, Untranslatable, relation_of};
 use parking_lot::Mutex;
 
 use super::profiles::Profiles;
@@ -91,7 +91,7 @@ impl Executor {
             };
             let mut profiles = profiles.borrow_mut();
             let columns = profiles.of(source, table, definition).map_err(|error| Untranslatable(error.summary()))?;
-            Ok(exact_relation(&mirror.target.table(&table.name), table, definition, columns))
+            relation_of(&mirror.target.table(&table.name), table, definition, |index, _| Ok((&columns[index]).into()))
         });
         let query = query.map_err(|reason| Refusal::Unsupported(reason.0))?;
         Ok(PreparedQuery { empty: Answer { columns: query.columns(), cells: Vec::new(), waited }, query, snapshot })

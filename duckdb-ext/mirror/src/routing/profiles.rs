@@ -12,7 +12,6 @@ use maniac_model::schema::{ColumnProfile, ColumnType, MirrorTable};
 use maniac_model::source::{RowChange, Source};
 use maniac_sqlite_format::Table;
 
-const ROWS_PER_READ: usize = 2048;
 /// If more pages than this have changed, the tables are scanned again.
 const MAX_DIFFERENCE_BYTES: u64 = 64 << 20;
 /// A scan for repaired columns waits this many times as long as the last scan took.
@@ -30,13 +29,7 @@ impl TableProfile {
     fn scan(source: &dyn Source, at: Version, table: &MirrorTable, definition: &Table) -> Result<TableProfile> {
         let (start, mut columns) = (Instant::now(), Vec::from_iter(table.types().into_iter().map(ColumnProfile::new)));
         let mut reader = source.scan(at, &table.source)?.reader(&Vec::from_iter(0..columns.len()));
-        while 0 < reader.read(ROWS_PER_READ, &mut |_, rows| {
-            for (index, profile) in columns.iter_mut().enumerate() {
-                let values = rows.column(index);
-                (0..rows.len()).for_each(|row| profile.add(&values.value(row)));
-            }
-            Ok(())
-        })? {}
+        ColumnProfile::add_all(&mut columns, &mut *reader)?;
         let earliest_rescan = start + start.elapsed() * RESCAN_DELAY_FACTOR;
         Ok(TableProfile { definition: definition.clone(), columns, may_be_repaired: false, earliest_rescan })
     }

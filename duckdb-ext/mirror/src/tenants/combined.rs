@@ -15,6 +15,7 @@ use maniac_sink::{Target, state};
 use parking_lot::Mutex;
 
 use crate::apply::mapper::Mapper;
+use crate::tenants::common_type::common_type;
 
 const TENANT_COLUMN: &str = "tenant";
 /// The comment that distinguishes the views from a user's.
@@ -188,14 +189,17 @@ impl CombinedViews {
 
     /// Each input selects `*`, so that the view stays valid when a tenant adds or drops a column.
     fn union(&self, inputs: &[(&Member, &Table)], watched: &mut BTreeSet<String>) -> Sql {
-        let (mut types, mut names) = (BTreeMap::<String, BTreeSet<&str>>::new(), Names::default());
+        let (mut types, mut names) = (BTreeMap::<String, BTreeMap<&str, usize>>::new(), Names::default());
         for (_, table) in inputs {
             for (name, data_type) in &table.columns {
                 let known = types.entry(name.to_ascii_lowercase()).or_default();
-                known.extend((!table.blank.contains(name)).then_some(data_type.as_str()));
+                if !table.blank.contains(name) {
+                    *known.entry(data_type).or_default() += 1;
+                }
                 names.keep(name);
             }
         }
+        let types: BTreeMap<_, _> = types.into_iter().map(|(name, counts)| (name, combined_type(counts))).collect();
         let renamed = ident(&names.claim(TENANT_COLUMN));
         let select = |(member, table): &(&Member, &Table)| {
             let mut rows = match member.target.catalog == self.target.catalog {
@@ -203,13 +207,12 @@ impl CombinedViews {
                 false => member.target.table(&table.name),
             };
             let casts = table.columns.iter().filter_map(|(name, data_type)| {
-                let types = &types[&name.to_ascii_lowercase()];
+                let common = types[&name.to_ascii_lowercase()].as_deref().filter(|common| common != data_type)?;
                 let value = if table.blank.contains(name) {
-                    let common = common_type(types)?;
                     watched.insert(member.tenant.clone());
                     cast_blank(name, common)
                 } else {
-                    cast(name, data_type, types)?
+                    cast(&member.tenant, name, data_type, common)
                 };
                 Some(sql!("{value} AS {}", ident(name)))
             });
@@ -227,17 +230,33 @@ impl CombinedViews {
             let nested = |selects: &[Sql]| sql!("FROM ({})", selects.iter().joined(" UNION ALL BY NAME "));
             selects = selects.chunks(MAX_UNION_INPUTS).map(nested).collect();
         }
-        selects.iter().joined(" UNION ALL BY NAME ")
+        let typed = types.iter().filter(|(_, common)| common.as_ref().is_some_and(|common| common != "VARCHAR"));
+        let typed = typed.map(|(name, _)| name.as_str()).filter(|name| *name != TENANT_COLUMN);
+        refusing_text(selects.iter().joined(" UNION ALL BY NAME "), &Vec::from_iter(typed))
     }
 }
 
-/// Returns the type that holds all tenants' values, unless it is VARCHAR.
-fn common_type<'t>(types: &BTreeSet<&'t str>) -> Option<&'t str> {
-    match Vec::from_iter(types.iter().copied())[..] {
-        ["BIGINT", "DOUBLE"] => Some("DOUBLE"),
-        [only] if only != "VARCHAR" => Some(only),
-        _ => None,
+/// Makes a union fail if a tenant has turned one of these columns into VARCHAR, until the view has
+/// been replaced. DuckDB decides that when it binds a query. A pattern survives dropped columns.
+fn refusing_text(union: Sql, columns: &[&str]) -> Sql {
+    if columns.is_empty() {
+        return union;
     }
+    let quoted = Vec::from_iter(columns.iter().map(|name| format!(r"\Q{}\E", name.replace(r"\E", r"\E\\E\Q"))));
+    let (pattern, message) =
+        (format!("(?i)^(?:{})$", quoted.join("|")), "a tenant's column is changing its type: run the query again");
+    sql!(
+        "FROM ({union}) WHERE if(typeof(COLUMNS({})) = 'VARCHAR', error({}), true)",
+        literal(&pattern),
+        literal(message)
+    )
+}
+
+/// Returns the type of the most tenants, widened for those whose types are compatible with it.
+/// VARCHAR comes last, because one stray value can give a column that type.
+fn combined_type(counts: BTreeMap<&str, usize>) -> Option<String> {
+    let (first, _) = counts.iter().max_by_key(|(name, count)| (**name != "VARCHAR", **count))?;
+    Some(counts.keys().fold(first.to_string(), |all, other| common_type(&all, other).unwrap_or(all)))
 }
 
 /// Converts a blank column. A value of another type fails until the view has been replaced.
@@ -249,19 +268,19 @@ fn cast_blank(name: &str, common: &str) -> Sql {
     )
 }
 
-/// Returns the conversion of a column to a type that holds all tenants' values, if it needs one.
-fn cast(name: &str, own: &str, types: &BTreeSet<&str>) -> Option<Sql> {
-    let column = ident(name);
-    match (own, common_type(types).is_some()) {
-        _ if types.len() == 1 => None,
-        ("DOUBLE", true) | ("VARCHAR", false) => None,
-        (_, true) => {
-            let message = format!("a tenant's column {name} has an integer that another tenant's DOUBLE cannot hold");
-            let is_rounded = sql!("TRY_CAST({column}::DOUBLE AS BIGINT) IS DISTINCT FROM TRY_CAST({column} AS BIGINT)");
-            Some(sql!("CASE WHEN {is_rounded} THEN error({}) ELSE {column}::DOUBLE END", literal(&message)))
-        }
-        (_, false) => Some(sql!("{column}::VARCHAR")),
+/// Converts a column to the type of the combined view. A value that this would change fails.
+fn cast(tenant: &str, name: &str, own: &str, common: &str) -> Sql {
+    let (column, from, to) = (ident(name), Sql::unchecked(own), Sql::unchecked(common));
+    let message = literal(&format!(
+        "the column {name} of the tenant {tenant} is {own}, with a value that another tenant's {common} cannot hold: \
+         repair the value, cast the column in the tenants' mapping, or attach with on_mismatch := 'null' and call \
+         maniac_resync on the tenant's mirror"
+    ));
+    if common_type(own, common).is_none() {
+        return sql!("CAST(CASE WHEN {column} IS NOT NULL THEN error({message}) END AS {to})");
     }
+    let is_rounded = sql!("TRY_CAST({column}::{to} AS {from}) IS DISTINCT FROM TRY_CAST({column} AS {from})");
+    sql!("CASE WHEN {is_rounded} THEN error({message}) ELSE {column}::{to} END")
 }
 
 /// Returns a mirror's tables, including stopped ones. There are none before its initial load.

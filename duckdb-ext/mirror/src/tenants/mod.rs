@@ -1,6 +1,7 @@
 //! Keeps one mirror for each tenant that a pattern matches (design note 093).
 
 mod combined;
+mod common_type;
 mod set;
 
 pub use combined::CombinedViews;

@@ -27,11 +27,11 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 /// Lists tenants, and attaches their mirrors in a database instance.
 pub trait TenantHost: Send + Sync {
-    /// Returns the tenants that exist now.
+    /// Returns the tenants that exist now. With `is_linearizable`, a replica first catches up.
     ///
     /// # Errors
     /// Fails if that is unknown.
-    fn list(&self) -> Result<Vec<TenantAddress>>;
+    fn list(&self, is_linearizable: bool) -> Result<Vec<TenantAddress>>;
 
     /// Attaches a tenant as the mirror `name`. `resync` replaces a running mirror, and reloads it.
     /// The attaches of one scan share `cache`.
@@ -198,7 +198,7 @@ impl TenantSet {
             Scan::Until(deadline) => self.scanning.try_lock_until(deadline).ok_or_else(busy)?,
             Scan::Background | Scan::Complete => self.scanning.lock(),
         };
-        let listed = self.host.list();
+        let listed = self.host.list(matches!(scan, Scan::Until(_)));
         self.inner.lock().listing_error = describe(&listed);
         let mut listed: BTreeMap<String, TenantAddress> =
             listed?.into_iter().map(|address| (address.name.clone(), address)).collect();

@@ -1,8 +1,12 @@
-//! Keeps a backup of the hot tier's definition and histories in the lake.
+//! Keeps a backup of the hot tier's definition and histories in the lake, and gives the lake the
+//! hot tier's partitioned views.
+
+use std::sync::Arc;
 
 use maniac_model::error::Result;
 use maniac_model::schema::{BACKUP_TABLE, STATE_TABLE};
 use maniac_sink::{Connection, Sink, Target, state};
+use maniac_views::{Functions, ViewDefinitions};
 
 use crate::apply::applier::Applier;
 use crate::apply::history;
@@ -11,19 +15,33 @@ use crate::bootstrap::predecessor::Definition;
 
 pub fn update(applier: &mut Applier, hot: &Target) -> Result<()> {
     applier.reconcile()?;
+    if hot.columns(applier.sink().session(), STATE_TABLE).is_none() {
+        return Ok(());
+    }
     if applier.transaction(|cx| write_backup(cx.sink, cx.state, hot))? {
-        applier.context().sink.invalidate();
         applier.committed_schema_change();
     }
-    Ok(())
+    adopt_partitioned_views(applier, hot)
+}
+
+/// The lake tier maintains these views itself, so that each snapshot has them at its own version.
+fn adopt_partitioned_views(applier: &mut Applier, hot: &Target) -> Result<()> {
+    let definitions = ViewDefinitions::read(applier.sink().session(), hot)?;
+    if definitions.are_adopted_by(&applier.state().views) {
+        return Ok(());
+    }
+    let functions = Arc::new(Functions::read(applier.sink().session())?);
+    applier.context().state.views.set_functions(functions);
+    applier
+        .change_views("partitioned views defined", "", |cx| definitions.adopt_in(&mut cx.state.views, &mut *cx.sink))?;
+    let state = applier.context().state;
+    state.views.reserve_names(&mut state.tables);
+    applier.recompute_stale_views(true)
 }
 
 /// Returns true if it has changed the lake.
 fn write_backup(sink: &mut dyn Sink, state: &MirrorState, hot: &Target) -> Result<bool> {
     let Connection { session, target, .. } = sink.connection();
-    if hot.columns(session, STATE_TABLE).is_none() {
-        return Ok(false);
-    }
     let current = Definition::read(session, hot, state::read(session, hot)?.version)?;
     let saved = Definition::read(session, target, state.version)?;
     let histories = current.histories(session, hot);

@@ -162,9 +162,8 @@ impl PastTables {
         let mut columns = Vec::new();
         for job in read.reads.lock().iter() {
             job.take_failure()?;
-            columns.extend(job.mismatches());
+            columns.extend(job.columns_to_widen());
         }
-        columns.retain(|column| !self.on_mismatch.rejects(&read.table, *column));
         columns.sort_unstable();
         columns.dedup();
         // Another reference to the table may have widened it already.

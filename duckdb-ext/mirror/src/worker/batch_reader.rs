@@ -40,6 +40,10 @@ impl BatchReader {
         let mut unreadable = None;
         let mut left_out = HashSet::new();
         self.copy_costs.begin(behind, applier.sink().capabilities().costs);
+        let (source, applied) = (applier.source(), applier.version());
+        if behind && !applier.state().mapper.has_histories() && !source.is_cached(applied) && source.head()? > applied {
+            return Err(Error::HistoryPruned("a reload costs less than downloading the commits".into()));
+        }
         if behind && let Some(squashed) = self.squash_backlog(applier)? {
             return Ok((vec![squashed], false));
         }

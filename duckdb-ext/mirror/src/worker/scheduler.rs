@@ -78,16 +78,14 @@ pub struct Scheduler {
     seen: Version,
     /// The start and the CPU time of the last batch.
     last_batch: Option<(Instant, Duration)>,
-    /// The sink's default batch interval, if it does not depend on the cost of a batch.
-    sink_interval: Option<Duration>,
     /// Zero disables scheduled maintenance.
     maintenance_interval: Duration,
     last_maintenance: Instant,
 }
 
 impl Scheduler {
-    pub fn new(maintenance_interval: Duration, sink_interval: Option<Duration>, now: Instant) -> Scheduler {
-        Scheduler { seen: Version(0), last_batch: None, sink_interval, maintenance_interval, last_maintenance: now }
+    pub fn new(maintenance_interval: Duration, now: Instant) -> Scheduler {
+        Scheduler { seen: Version(0), last_batch: None, maintenance_interval, last_maintenance: now }
     }
 
     pub fn next(&self, health: Health, work: PendingWork, now: Instant) -> Action {
@@ -107,10 +105,10 @@ impl Scheduler {
     }
 
     /// Returns the time until which commits should accumulate, or `None` to apply them at once.
-    /// `interval` is the batch interval that the user has set.
+    /// `interval` is the batch interval of the user or of a lake.
     pub fn batch_deadline(&self, state: State, interval: Option<Duration>, now: Instant) -> Option<Instant> {
         let (start, cpu_time) = self.last_batch.filter(|_| state != State::CatchingUp)?;
-        Some(start + batch_interval(interval, self.sink_interval, cpu_time)).filter(|deadline| *deadline > now)
+        Some(start + batch_interval(interval, cpu_time)).filter(|deadline| *deadline > now)
     }
 
     /// Chooses the reaction to an error. `failures` counts consecutive failures including this one.
@@ -165,11 +163,8 @@ impl Scheduler {
     }
 }
 
-fn batch_interval(chosen: Option<Duration>, sink_interval: Option<Duration>, cpu_time: Duration) -> Duration {
-    match chosen.or(sink_interval) {
-        Some(chosen) => chosen,
-        None => (cpu_time * INTERVAL_PER_CPU_TIME).clamp(MIN_BATCH_INTERVAL, MAX_BATCH_INTERVAL),
-    }
+fn batch_interval(fixed: Option<Duration>, cpu_time: Duration) -> Duration {
+    fixed.unwrap_or((cpu_time * INTERVAL_PER_CPU_TIME).clamp(MIN_BATCH_INTERVAL, MAX_BATCH_INTERVAL))
 }
 
 #[cfg(test)]
@@ -190,7 +185,7 @@ mod tests {
 
     fn at_version_7(maintenance_ms: u64) -> (Scheduler, Instant) {
         let now = Instant::now();
-        let mut scheduler = Scheduler::new(ms(maintenance_ms), None, now);
+        let mut scheduler = Scheduler::new(ms(maintenance_ms), now);
         scheduler.record_seen(Version(7));
         (scheduler, now)
     }
@@ -240,13 +235,11 @@ mod tests {
 
     #[test]
     fn costly_batches_are_further_apart_unless_the_user_has_chosen() {
-        let intervals = |chosen: Option<u64>, sink_interval| {
-            [1, 16, 900].map(|cpu_time| batch_interval(chosen.map(ms), sink_interval, ms(cpu_time)).as_millis())
-        };
-        assert_eq!(intervals(None, None), [20, 48, 100]);
-        assert_eq!(intervals(None, Some(ms(100))), [100; 3]);
-        assert_eq!(intervals(Some(0), None), [0; 3]);
-        assert_eq!(intervals(Some(5_000), Some(ms(100))), [5_000; 3]);
+        let intervals =
+            |chosen: Option<u64>| [1, 16, 900].map(|cpu_time| batch_interval(chosen.map(ms), ms(cpu_time)).as_millis());
+        assert_eq!(intervals(None), [20, 48, 100]);
+        assert_eq!(intervals(Some(0)), [0; 3]);
+        assert_eq!(intervals(Some(5_000)), [5_000; 3]);
     }
 
     #[test]

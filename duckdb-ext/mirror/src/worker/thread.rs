@@ -24,10 +24,10 @@ use crate::tiers::lake_tier::InventoryTrigger;
 use crate::worker::batch_reader::BatchReader;
 use crate::worker::checkpoints;
 use crate::worker::lake_watch::LakeWatch;
-use crate::worker::scheduler::{Action, LAKE_POLL_INTERVAL, PendingWork, Reaction, Scheduler};
+use crate::worker::scheduler::{Action, LAKE_POLL_INTERVAL, MAX_POLL_INTERVAL, PendingWork, Reaction, Scheduler};
 use crate::worker::turn::{Turn, Wakeup};
 
-/// While commits accumulate, the worker counts them at this interval, so that a writer does not
+/// While commits accumulate, the worker counts them at most this often, so that a writer does not
 /// have to wake it for each one.
 const COUNT_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -66,6 +66,8 @@ pub struct Worker {
     reader: BatchReader,
     lake_watch: LakeWatch,
     wal: Option<Wal>,
+    /// The timeline of the source from which the tables were loaded.
+    timeline: u64,
     /// Set while the worker runs in a pool, where it ends its turn instead of sleeping.
     turn: Option<Turn>,
     /// The worker has reported a pause, and not yet its end.
@@ -86,13 +88,12 @@ impl Worker {
             connection.target.file(&connection.session)?.and_then(|path| ReopenGuard::new(path.as_ref()));
         let at = applier.version();
         let state = mirror.initial_state(at);
-        let (tables, direct_writes) = (report_tables(applier), applier.sink().capabilities().direct_writes.clone());
+        let tables = report_tables(applier);
         let source_views = applier.source_views().list();
         report_views(mirror, applier);
         mirror.update(|report| {
             tables(report);
             report.views = source_views;
-            report.direct_writes = direct_writes;
             report.applied = at;
             report.complete = at;
             report.state = state;
@@ -103,11 +104,12 @@ impl Worker {
         Ok(Worker {
             sessions: Arc::downgrade(sessions),
             mirror: mirror.clone(),
-            scheduler: Scheduler::new(interval, mirror.target.batch_interval(), Instant::now()),
+            scheduler: Scheduler::new(interval, Instant::now()),
             pipeline,
             reader: BatchReader::default(),
             lake_watch: LakeWatch::default(),
             wal,
+            timeline: 0,
             turn: None,
             is_paused: false,
             has_idle_work: false,
@@ -126,7 +128,6 @@ impl Worker {
         let (sink, mut session) = (self.pipeline.applier.context().sink, session.take());
         session.set_activity(self.mirror.activity.get_or_init(Arc::default).clone());
         *sink.session_mut() = session;
-        busy().inspect(|_| drop(threads::catch(|| sink.configure_session())));
     }
 
     /// Runs until the turn ends, and returns the events that call for the next one. Returns `None`
@@ -250,6 +251,7 @@ impl Worker {
         {
             let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
             let _open = sessions.upgrade().zip(busy()).ok_or(Abort::Shutdown)?;
+            let _watch = mirror.watch_for_stalls();
             lake_watch.repair(pipeline, mirror, reason)?;
         }
         self.reader = BatchReader::default();
@@ -331,18 +333,25 @@ impl Worker {
             return Ok(());
         }
         let state = mirror.health().state;
-        if let Some(deadline) = self.scheduler.batch_deadline(state, mirror.settings().batch_timeout, Instant::now()) {
+        // A failed batch has waited for its retry delay instead.
+        let interval = mirror.batch_interval().filter(|_| mirror.health().failures == 0);
+        if let Some(deadline) = self.scheduler.batch_deadline(state, interval, Instant::now()) {
             // Migrations and moves between tiers use the time until the next batch.
             if (Migration::is_due(applier) || tiers::has_move(applier)) && !mirror.is_urgent() {
                 return Ok(());
             }
-            self.accumulate_commits(deadline)?;
-            if mirror.has_request() {
+            // The lake is still checked and maintained during a long interval.
+            let until = deadline.min(Instant::now() + MAX_POLL_INTERVAL);
+            let is_due = self.accumulate_commits(until)? || until == deadline;
+            if !is_due || mirror.has_request() {
                 return Ok(());
             }
         }
         self.prepare_tables()?;
         let batch = self.reader.read(&self.pipeline.applier, mirror.settings().batch_size, state == State::CatchingUp);
+        if mirror.source.timeline() != self.timeline {
+            return self.reload();
+        }
         if matches!(batch, Err(Error::Unreadable { .. })) {
             self.scheduler.record_seen(head);
         }
@@ -351,7 +360,8 @@ impl Worker {
     }
 
     /// Waits for more commits until the deadline passes, the batch is full, or a caller is waiting.
-    fn accumulate_commits(&self, deadline: Instant) -> ActionResult {
+    /// Returns false in the first case.
+    fn accumulate_commits(&self, deadline: Instant) -> ActionResult<bool> {
         let (mirror, mut seen) = (&self.mirror.clone(), self.pipeline.applier.version());
         let full = Version(seen.0.saturating_add(mirror.settings().batch_size as u64));
         let has_waiter = || mirror.has_request() || mirror.is_urgent();
@@ -363,10 +373,10 @@ impl Worker {
                 return Err(Abort::Parked(Wakeup::at(deadline)));
             }
             if seen < full {
-                mirror.sleep_unless_urgent(deadline.min(Instant::now() + COUNT_INTERVAL));
+                mirror.sleep_unless_urgent(deadline.min(Instant::now() + COUNT_INTERVAL.max(timeout / 20)));
             }
             if seen >= full || Instant::now() >= deadline || has_waiter() {
-                return Ok(());
+                return Ok(seen >= full || has_waiter());
             }
         }
     }
@@ -393,29 +403,15 @@ impl Worker {
         Ok(())
     }
 
-    /// Reports that nothing is pending up to `head`. In an idle mirror, also writes the applied
-    /// version (the watermark) to the state row, and builds indexes until the next commit.
+    /// Reports that nothing is pending up to `head`. In an idle mirror, also builds indexes until
+    /// the next commit.
     fn idle(&mut self, head: Version) -> ActionResult {
         let mirror = &self.mirror.clone();
         self.scheduler.record_seen(head);
-        let report_complete = || {
-            mirror.update(|report| {
-                report.complete = report.complete.max(head);
-                report.record_success(State::Streaming);
-            });
-        };
-        // Callers need not wait for the watermark, unless writing it may be what failed before.
-        let is_retry = mirror.health().failures > 0;
-        if !is_retry {
-            report_complete();
-        }
-        let is_pending = self.pipeline.applier.sink().maintenance().is_some_and(|sink| sink.has_pending_watermark());
-        if is_pending && self.scheduler.is_idle(Instant::now()) {
-            self.with_duckdb(|pipeline| pipeline.applier.persist_watermark())?;
-        }
-        if is_retry {
-            report_complete();
-        }
+        mirror.update(|report| {
+            report.complete = report.complete.max(head);
+            report.record_success(State::Streaming);
+        });
         if self.scheduler.is_idle(Instant::now()) {
             self.has_idle_work = false;
             let has_work = || mirror.has_request() || !mirror.source.head().is_ok_and(|newest| newest <= head);
@@ -450,15 +446,16 @@ impl Worker {
         if stats.altered || commits.iter().any(|commit| commit.schema.is_some()) {
             self.pipeline.applier.context().source_views.invalidate();
         }
-        // Source views wait for the end of a backlog, unless their column types have changed.
-        let source_views = match !has_more || stats.widened > 0 {
+        let has_new_formats = self.pipeline.applier.context().source_views.observe(commits);
+        // Source views wait for the end of a backlog, unless their columns have changed.
+        let source_views = match !has_more || has_new_formats || stats.widened + stats.rejected > 0 {
             true => self.with_duckdb(|pipeline| Ok(pipeline.applier.refresh_source_views()))?,
             false => None,
         };
         if let Some((_, lake)) = mirror.tiers().filter(|(link, _)| link.record_batch(last, stats.rows)) {
             lake.expedite(last);
         }
-        let tables = stats.altered.then(|| report_tables(&self.pipeline.applier));
+        let tables = (stats.altered || source_views.is_some()).then(|| report_tables(&self.pipeline.applier));
         let views = self.pipeline.applier.materialized_views();
         mirror.update(|report| {
             report.maintained_views = views;
@@ -520,8 +517,21 @@ impl Worker {
     /// Reloads all tables, because the store has pruned the commits that the mirror needs next.
     fn reload(&mut self) -> ActionResult {
         tracing::info!("the source has pruned commits that the mirror has not applied");
+        let (timeline, applier) = (self.mirror.source.timeline(), &self.pipeline.applier);
+        if timeline == self.timeline
+            && applier.state().mapper.has_histories()
+            && !applier.source().is_cached(applier.version())
+        {
+            applier.source().fetch_history()?;
+            if applier.source().is_cached(applier.version()) {
+                return Ok(());
+            }
+        }
         self.with_duckdb(|pipeline| reload::catch_up(&mut pipeline.applier))?;
         self.report_reload();
+        self.timeline = timeline;
+        self.mirror.update(|report| (report.timeline, report.complete) = (timeline, report.applied));
+        self.scheduler.poll_at_once();
         Ok(())
     }
 
@@ -571,6 +581,7 @@ impl Worker {
         let sessions = sessions.upgrade();
         let (may_call, work) = (busy(), sessions.as_ref().and_then(|sessions| sessions.work()));
         if work.is_some() && !has_panicked {
+            let _watch = mirror.watch_for_stalls();
             let detach = || pipeline.detach().map(|()| checkpoints::persist_indexes(&pipeline.applier, wal.as_ref()));
             match threads::catch(detach) {
                 Ok(Ok(())) => {}

@@ -50,6 +50,9 @@ pub struct ViewConfig {
     /// True if the view is recomputed in the background, and never in the mirror's transaction.
     #[serde(skip_serializing_if = "is_default")]
     pub deferred: bool,
+    /// The partition keys of the view's table in a lake.
+    #[serde(skip_serializing_if = "is_default")]
+    pub partition_by: Vec<String>,
 }
 
 /// The `[mirror]` section.
@@ -137,9 +140,12 @@ pub struct Maintenance {
     /// How long lake snapshots are kept.
     #[serde(skip_serializing_if = "is_default")]
     pub snapshot_retention: Option<ConfigValue<String>>,
-    /// Whether the mirror may write directly to the lake's catalog.
+    /// The age up to which all snapshots are kept.
     #[serde(skip_serializing_if = "is_default")]
-    pub direct_writes: Option<ConfigValue<bool>>,
+    pub thin_after: Option<ConfigValue<String>>,
+    /// Ignored. The configurations that earlier releases have stored or printed contain it.
+    #[serde(skip_serializing)]
+    direct_writes: serde::de::IgnoredAny,
     /// Whether the mirror publishes its tables to Iceberg.
     #[serde(skip_serializing_if = "is_default")]
     pub iceberg: Option<ConfigValue<bool>>,
@@ -221,7 +227,7 @@ impl Config {
     /// Fails if an environment variable is missing or a value is invalid.
     pub fn parameters(&self) -> KeyResult<Parameters> {
         let mirror = &self.mirror;
-        let mut found = self.reattach_parameters()?;
+        let mut found = self.ingestion.parameters()?;
         let texts = [
             ("branch", &mirror.branch),
             ("base_mirror", &mirror.base_mirror),
@@ -239,26 +245,17 @@ impl Config {
         }
         let on_mismatch = resolved("mirror", "on_mismatch", &mirror.on_mismatch)?;
         found.extend(on_mismatch.map(|policy| ("on_mismatch", Field::text(policy.to_string()))));
-        let Maintenance { maintenance_interval, snapshot_retention, .. } = &self.maintenance;
-        for (name, value) in
-            [("maintenance_interval", maintenance_interval), ("snapshot_retention", snapshot_retention)]
-        {
+        let Maintenance { maintenance_interval, snapshot_retention, thin_after, .. } = &self.maintenance;
+        for (name, value) in [
+            ("maintenance_interval", maintenance_interval),
+            ("snapshot_retention", snapshot_retention),
+            ("thin_after", thin_after),
+        ] {
             found.extend(duration_parameter("maintenance", name, value)?);
         }
         let iceberg = resolved("maintenance", "iceberg", &self.maintenance.iceberg)?;
         found.extend(iceberg.map(|wanted| ("iceberg", Field::Boolean(wanted))));
         found.extend(self.tiers.parameters()?);
-        Ok(found)
-    }
-
-    /// Returns the options that a reattached mirror takes from its stored configuration.
-    ///
-    /// # Errors
-    /// Fails like [`Config::parameters`].
-    pub fn reattach_parameters(&self) -> KeyResult<Parameters> {
-        let mut found = self.ingestion.parameters()?;
-        let direct_writes = resolved("maintenance", "direct_writes", &self.maintenance.direct_writes)?;
-        found.extend(direct_writes.map(|wanted| ("direct_writes", Field::Boolean(wanted))));
         Ok(found)
     }
 }
@@ -317,7 +314,11 @@ impl Tiers {
 }
 
 impl Ingestion {
-    fn parameters(&self) -> KeyResult<Parameters> {
+    /// Returns the section as options of `maniac_attach`.
+    ///
+    /// # Errors
+    /// Fails like [`Config::parameters`].
+    pub fn parameters(&self) -> KeyResult<Parameters> {
         let mut found = Vec::new();
         found.extend(resolved("ingestion", "mode", &self.mode)?.map(|mode| ("mode", Field::text(mode.name()))));
         let batch_size = resolved("ingestion", "batch_size", &self.batch_size)?;

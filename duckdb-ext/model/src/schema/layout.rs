@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::mapping::{Mapping, MappingError};
-use crate::sql::{Joined, Sql, sql};
+use crate::sql::{Joined, Sql, ident, sql};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Layout {
@@ -67,6 +67,16 @@ impl Term {
     }
 }
 
+/// Returns the list for `SET PARTITIONED BY` of a table with these column names and types.
+///
+/// # Errors
+/// Fails if a term is neither a column nor a transform that suits its column.
+pub fn partition_keys(terms: &[String], columns: &[(&str, Sql)]) -> Result<Sql, MappingError> {
+    let names: Vec<&str> = columns.iter().map(|(name, _)| *name).collect();
+    let layout = Layout::of(&Mapping { partition_by: terms.to_vec(), ..Mapping::default() }, &names)?;
+    layout.check_types(columns).map(|()| listed(&layout.partitions, |index| ident(names[index])))
+}
+
 /// Formats the terms as a list. `name` maps a column index to its name.
 pub fn listed(terms: &[Term], name: impl Fn(usize) -> Sql) -> Sql {
     terms.iter().map(|term| term.sql(&name(term.column))).joined(", ")
@@ -122,13 +132,12 @@ fn position(name: &str, names: &[&str]) -> Option<usize> {
 }
 
 fn unknown(name: &str, names: &[&str]) -> String {
-    format!("the mapped table has no column {name}, only {}", names.join(", "))
+    format!("the table has no column {name}, only {}", names.join(", "))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sql::ident;
 
     #[test]
     fn terms_are_read_or_refused() {

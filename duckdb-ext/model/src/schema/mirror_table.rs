@@ -45,9 +45,18 @@ pub struct MirrorColumn {
     pub column_type: ColumnType,
     /// The earlier types, from which the column was widened.
     pub narrower: Vec<ColumnType>,
+    /// Whether a number has been read as a time since the table was loaded.
+    pub has_numeric_times: bool,
 }
 
 impl MirrorColumn {
+    /// Returns true if the column reads this value as a time although it is a number.
+    pub fn is_numeric_time(&self, value: &BorrowedValue<'_>) -> bool {
+        matches!(value, BorrowedValue::Integer(_) | BorrowedValue::Real(_))
+            && self.column_type.is_temporal()
+            && super::fit(value, self.column_type).is_some()
+    }
+
     /// Changes the type, and records the previous one.
     pub fn widen(&mut self, column_type: ColumnType) {
         self.narrower.push(std::mem::replace(&mut self.column_type, column_type));
@@ -105,7 +114,7 @@ impl MirrorTable {
                 name: column_names.claim(&column.name),
                 declared: column.declared.clone(),
                 column_type: ColumnType::of_declared(&column.declared),
-                narrower: Vec::new(),
+                ..MirrorColumn::default()
             })
             .collect();
         let (key, key_is_rowid) = (table.key.clone(), table.key_is_rowid);
@@ -121,11 +130,6 @@ impl MirrorTable {
                 projection.outputs.iter().map(|column| (column.name.as_str(), column.data_type.clone())).collect()
             }
         }
-    }
-
-    /// Returns true if an output column contains floating-point numbers, possibly nested.
-    pub fn has_floats(&self) -> bool {
-        self.output_columns().iter().any(|(_, data_type)| data_type.contains("DOUBLE") || data_type.contains("FLOAT"))
     }
 
     /// Returns the index of the first key column among the output columns.

@@ -14,7 +14,7 @@ use crate::source::BorrowedValue as Value;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnMismatch {
-    /// The column is widened.
+    /// The column is widened, except that an empty text among numbers is rejected.
     #[default]
     Widen,
     /// The mirror stops before the transaction.
@@ -34,8 +34,17 @@ impl OnMismatch {
     }
 
     /// Returns true if a mismatching value in the column with this index goes to the rejects table.
-    pub fn rejects(self, table: &MirrorTable, index: usize) -> bool {
-        self.of(&table.columns[index]) == OnMismatch::Null && !table.in_key(index)
+    pub fn rejects(self, table: &MirrorTable, index: usize, value: &Value<'_>) -> bool {
+        let column = &table.columns[index];
+        let is_rejected = match self.of(column) {
+            OnMismatch::Null => true,
+            OnMismatch::Error => false,
+            // `sqlite3` imports an empty cell as an empty text, which must not make numbers texts.
+            OnMismatch::Widen | OnMismatch::Round => {
+                is_empty_text(value) && column.narrower.first().unwrap_or(&column.column_type).is_number()
+            }
+        };
+        is_rejected && !table.in_key(index)
     }
 
     /// Returns the scale to which the column's values are rounded, if they are.
@@ -78,6 +87,10 @@ impl FromStr for OnMismatch {
             .find(|policy| policy.to_string() == text)
             .ok_or(())
     }
+}
+
+pub(super) fn is_empty_text(value: &Value<'_>) -> bool {
+    matches!(value, Value::Text(text) if text.is_empty())
 }
 
 /// The storage class of a value, as SQLite's `typeof` names it.

@@ -18,7 +18,7 @@ mod time_format;
 mod widen;
 
 pub use convert::{Cell, Fitted, Store, cast_text, fit, fit_into, is_exact, is_plain, is_utf8, show};
-pub use decimal::{DISPLAYED_DIGITS, has_short_text};
+pub use layout::partition_keys;
 pub use lineage::Lineage;
 pub use literal::typed_literal;
 pub use maniac_types::{ColumnType, Element, time};

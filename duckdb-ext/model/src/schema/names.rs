@@ -12,8 +12,8 @@ pub struct Names {
 }
 
 /// Column names that a lake's inlined tables cannot have. DuckLake 1.0 reserves the first three,
-/// SQLite the fourth, and PostgreSQL the rest. All are avoided with every catalog, so that a table
-/// has the same columns in all lakes.
+/// SQLite the fourth, and PostgreSQL the rest. A mirror inlines nothing, but existing lakes have
+/// the suffixed names, and other clients may copy a table into one that is inlined.
 const NOT_INLINED: [&str; 10] =
     ["row_id", "begin_snapshot", "end_snapshot", "rowid", "ctid", "xmin", "xmax", "cmin", "cmax", "tableoid"];
 /// The prefix of DuckLake's internal columns.

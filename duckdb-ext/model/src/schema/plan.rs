@@ -203,15 +203,16 @@ fn follow(
         }
     } else if same_prefix == after.columns.len() {
         for new in &table.columns[same_prefix..] {
-            let column = MirrorColumn {
+            let mut column = MirrorColumn {
                 source: new.name.clone(),
                 name: after.column_names(reserved).claim(&new.name),
                 declared: new.declared.clone(),
                 column_type: ColumnType::of_declared(&new.declared),
-                narrower: Vec::new(),
+                ..MirrorColumn::default()
             };
             let default = new.default.clone()?;
             super::typed_literal(&default, column.column_type)?;
+            column.has_numeric_times = column.is_numeric_time(&default);
             steps.push(Step::AddColumn { table: name.clone(), column: column.clone(), default });
             after.columns.push(column);
         }
@@ -244,13 +245,14 @@ fn follow(
 }
 
 /// Redefines the tables whose columns differ from the source's, and returns their source names.
-/// That happens if another client has changed the stored column metadata.
+/// That happens if another client has changed the stored column metadata, or after an upgrade.
 pub fn renew(tables: &mut Tables, sources: &[SourceTable], reserved: &Names) -> HashSet<String> {
     let mut renewed = HashSet::new();
     for source in sources {
         let Some(index) = tables.position(&source.name) else { continue };
         let table = &tables[index];
-        if source.columns.iter().map(|column| &column.name).eq(table.columns.iter().map(|column| &column.source)) {
+        let stored = table.columns.iter().map(|column| (&column.source, &column.declared));
+        if source.columns.iter().map(|column| (&column.name, &column.declared)).eq(stored) {
             continue;
         }
         let mut fresh = MirrorTable::of_source(source, &mut Names::default(), reserved);
@@ -269,6 +271,7 @@ pub fn keep_widened(before: &MirrorTable, copy: &mut MirrorTable) {
         let former = before.columns.iter().find(|old| old.source == column.source && old.declared == column.declared);
         if let Some(former) = former {
             column.column_type = former.column_type;
+            column.has_numeric_times = former.has_numeric_times;
             column.narrower.clone_from(&former.narrower);
         }
     }

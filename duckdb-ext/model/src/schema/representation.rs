@@ -7,7 +7,10 @@ use super::ColumnType;
 use super::convert::{Cell, EXACT_IN_DOUBLE, Fitted, fit, is_utf8};
 use super::time::MICROS_PER_DAY;
 use super::time_format::TimeFormat;
-use crate::source::BorrowedValue as Value;
+use crate::error::Result;
+use crate::source::{BorrowedValue as Value, Reader};
+
+const ROWS_PER_READ: usize = 2048;
 
 /// The largest power of ten that a double represents exactly.
 const MAX_EXACT_SCALE: u8 = 22;
@@ -85,7 +88,7 @@ impl ColumnProfile {
             T::Varchar => vec![R::Text, R::Integer, R::Real, R::Numeric],
             T::Untyped | T::Json | T::Uuid | T::Time => vec![R::Text],
             T::Blob | T::Wkb => vec![R::Blob],
-            T::Vector(_) => Vec::new(),
+            T::Vector(_) | T::CoreDataTime => Vec::new(),
             T::Date => vec![R::Time(TimeFormat::DATE)],
             T::Timestamp => TimeFormat::all().map(R::Time).chain([R::Instant, R::UnixSeconds]).collect(),
         };
@@ -100,6 +103,24 @@ impl ColumnProfile {
     /// Adds a value of the source.
     pub fn add(&mut self, value: &Value<'_>) {
         self.candidates.retain(|candidate| candidate.recovers(value, self.column_type));
+    }
+
+    /// Adds a reader's values, with one profile for each of its columns, until none is recoverable.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read.
+    pub fn add_all(profiles: &mut [ColumnProfile], reader: &mut dyn Reader) -> Result<()> {
+        let mut count = 1;
+        while count > 0 && profiles.iter().any(|profile| profile.representation().is_some()) {
+            count = reader.read(ROWS_PER_READ, &mut |_, rows| {
+                for (index, profile) in profiles.iter_mut().enumerate() {
+                    let values = rows.column(index);
+                    (0..rows.len()).for_each(|row| profile.add(&values.value(row)));
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
     }
 
     /// Returns true if the values can be recovered with their spelling.

@@ -14,7 +14,8 @@
 
 use super::convert::{EXACT_IN_DOUBLE, fit};
 use super::decimal::{Decimal, MAX_WIDTH};
-use super::{ColumnType, MirrorColumn};
+use super::mismatch::is_empty_text;
+use super::{ColumnType, MirrorColumn, MirrorTable, OnMismatch};
 use crate::error::Result;
 use crate::source::{BorrowedValue as Value, Reader};
 
@@ -28,6 +29,8 @@ const BIGINT_DIGITS: u32 = 19;
 pub struct ValueProfile {
     family: Family,
     rounded: Option<u32>,
+    /// True if empty texts go to the rejects table, and so need not fit.
+    skips_empty_texts: bool,
     /// True if a value is a number.
     numbers: bool,
     /// True if a value is not a number.
@@ -60,11 +63,16 @@ impl ValueProfile {
         use ColumnType as T;
         let family = match column {
             T::Boolean | T::BigInt | T::Double | T::HugeInt | T::Decimal { .. } => Family::Numbers,
-            T::Time | T::Timestamp | T::Untyped | T::Blob | T::Uuid => Family::Numbers,
+            T::Time | T::Timestamp | T::CoreDataTime | T::Untyped | T::Blob | T::Uuid => Family::Numbers,
             T::Date => Family::Dates,
             _ => Family::None,
         };
         ValueProfile { family, rounded, ..ValueProfile::default() }
+    }
+
+    /// Makes the statistics ignore the empty texts that a policy rejects in this column.
+    pub fn under(self, policy: OnMismatch, table: &MirrorTable, index: usize) -> ValueProfile {
+        ValueProfile { skips_empty_texts: policy.rejects(table, index, &Value::text("")), ..self }
     }
 
     /// Returns true if further values cannot change the result.
@@ -105,6 +113,7 @@ impl ValueProfile {
     pub fn count(&mut self, value: &Value<'_>) {
         match value {
             Value::Null => return,
+            _ if self.skips_empty_texts && is_empty_text(value) => return,
             Value::Integer(_) | Value::Real(_) => self.count_number(value),
             _ => self.strangers = true,
         }

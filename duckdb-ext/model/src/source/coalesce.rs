@@ -98,6 +98,7 @@ mod tests {
             first: Version(1),
             transactions: 1,
             time_ms: 0,
+            spans_gap: false,
             schema: (!schema.is_empty()).then_some(schema),
             unreadable: None,
             tables: what.split(' ').filter(|word| !word.contains('>')).map(rows).collect(),

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use maniac_base::Version;
+use maniac_base::{Presence, SourceKind, Version};
 pub use maniac_diff::Extent;
 use maniac_sqlite_format::Schema;
 
@@ -124,6 +124,8 @@ pub struct Commit {
     pub transactions: u64,
     /// The commit time in ms since 1970.
     pub time_ms: i64,
+    /// Whether the commit stands for transactions that were pruned or cannot be read.
+    pub spans_gap: bool,
     /// Set if the schema has changed. The list is empty if no table is affected, as with an index.
     pub schema: Option<Vec<TableChange>>,
     /// The reason why the changes cannot be read. The next readable commit includes them.
@@ -183,6 +185,11 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// Returns the kind of the source.
+    pub fn kind(&self) -> SourceKind {
+        SourceKind::of(&self.location)
+    }
+
     /// Returns true if both are branches of one store. A copied directory keeps the store's id but
     /// diverges, so it counts as another store. Cluster nodes and bucket replicas do not.
     pub fn is_same_store(&self, other: &Identity) -> bool {
@@ -277,7 +284,8 @@ pub trait Source: std::any::Any + Send + Sync {
     /// Returns the identity of the store and the branch.
     fn identity(&self) -> Identity;
 
-    /// Returns the version of the branch's newest commit.
+    /// Returns the version of the branch's newest commit. Fails if the source's name now means
+    /// another store, history or branch.
     fn head(&self) -> Result<Version>;
 
     /// Returns the heads as far as they are known without opening a file, or `None` if the source
@@ -347,20 +355,26 @@ pub trait Source: std::any::Any + Send + Sync {
     fn resolve(&self, reference: &str) -> Result<Version>;
 
     /// Returns a version's commit time in ms since 1970, if the store still has that commit.
-    fn time_of(&self, version: Version) -> Option<i64> {
-        self.pending(Version(version.0.checked_sub(1)?), 1).ok()?.1
+    fn time_of(&self, version: Version) -> Option<i64>;
+
+    /// Finds out whether the branch's history has the commit with this version and time.
+    fn find_commit(&self, version: Version, time_ms: Option<i64>) -> Result<Presence>;
+
+    /// Returns a number that increases when the source switches to a replica which cannot confirm
+    /// that it continues the earlier one. A mirror must then reload its tables.
+    fn timeline(&self) -> u64 {
+        0
     }
 
-    /// If the store was restored and certainly lacks the commit with this version and time, returns
-    /// the branch's last version before that time.
-    fn diverged_at(&self, version: Version, time_ms: i64) -> Option<Version>;
+    /// Returns false if the commits after this version would have to be downloaded.
+    fn is_cached(&self, _version: Version) -> bool {
+        true
+    }
 
-    /// Returns true if the store has pruned the history that could confirm the commit with this
-    /// version and time. A restored store may then have another commit under that version.
-    fn is_unverifiable(&self, version: Version, time_ms: i64) -> bool;
-
-    /// Returns the current name of the branch, or its last known name if it was dropped.
-    fn branch_name(&self) -> String;
+    /// Makes all versions readable that the source retains, also those before its replica began.
+    fn fetch_history(&self) -> Result<()> {
+        Ok(())
+    }
 
     /// Counts the commits after `after` up to `limit`, and returns the first one's time in ms.
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)>;

@@ -4,10 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use maniac_base::{BranchId, Kind, Version};
+use maniac_base::{Presence, Version};
 use maniac_disk::os::Os;
 use maniac_follow::FileFingerprint;
-use maniac_model::error::{Error, Result};
+use maniac_history::Bookmark;
+use maniac_model::error::Result;
 use maniac_model::source::{
     Backlog, Commit, Commits, Heads, Identity, Key, Row, Source, SourceTable, TableChange, TableFilter, TableScan,
 };
@@ -16,7 +17,7 @@ use maniac_store::HeadFingerprint;
 use parking_lot::Mutex;
 
 use crate::follow::{follow, start_following};
-use crate::store::{LocalSource, of_store};
+use crate::store::{LocalSource, replaced};
 
 /// The time without progress for which closing waits for the follower of a plain file.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -33,9 +34,7 @@ pub struct Opener {
 /// The state of a source at the time when it was closed.
 struct Closed {
     heads: Heads,
-    /// The commit time of the branch's head, which identifies its history.
-    time_ms: Option<i64>,
-    branch_name: String,
+    bookmark: Bookmark,
     /// `None` once the store or the file may have changed.
     fingerprint: Option<Arc<Fingerprint>>,
 }
@@ -105,7 +104,7 @@ impl ClosableSource {
         };
         source.follower.as_ref().map_or(Ok(()), |_| source.catch_up(CLOSE_TIMEOUT)).ok()?;
         let store = HeadFingerprint::read(&Os, Path::new(&self.opener.location))?;
-        source.check_location().ok().map(|()| Fingerprint { store, file })
+        source.head().ok().map(|_| Fingerprint { store, file })
     }
 
     /// Finds out whether a closed source has changed. It costs a few system calls.
@@ -154,35 +153,27 @@ impl ClosableSource {
             return Ok(source);
         }
         let _transition = self.transition.lock();
-        let (head, time_ms) = match &*self.state.lock() {
+        let bookmark = match &*self.state.lock() {
             State::Open { source, .. } => return Ok(source.clone()),
-            State::Closed(closed) => (closed.heads.branch, closed.time_ms),
+            State::Closed(closed) => closed.bookmark,
         };
-        let source = Arc::new(self.reopen(head, time_ms)?);
+        let source = Arc::new(self.reopen(bookmark)?);
         *self.state.lock() = State::Open { source: source.clone(), last_use: Instant::now() };
         Ok(source)
     }
 
     /// Fails unless the store still has the commit that was the head when it was closed.
-    fn reopen(&self, head: Version, time_ms: Option<i64>) -> Result<LocalSource> {
+    fn reopen(&self, bookmark: Bookmark) -> Result<LocalSource> {
         let Opener { location, keyfile, file, before_open } = &self.opener;
         before_open();
-        let replaced = || {
-            let advice = "put it back, or call maniac_resync to mirror the store that is there now";
-            Error::with_kind(Kind::NotFound, format!("{location} was replaced or restored from a backup: {advice}"))
-        };
         let main = LocalSource::open(location, "main", keyfile.as_deref())?;
-        let (store, branch) = (main.store(), BranchId(self.identity.branch_id));
-        let is_moved = main.identity.directory != self.identity.directory;
-        if main.identity.store != self.identity.store || store.head() < head {
-            return Err(replaced());
+        let (store, is_moved) = (main.store(), main.identity.directory != self.identity.directory);
+        match bookmark.find_in(&store).map_err(|error| main.of_history(error))? {
+            Presence::Present => {}
+            Presence::Unknown if !is_moved => {}
+            _ => return Err(replaced(location)),
         }
-        let mut source = main.with_branch(branch, self.identity.clone());
-        let has_other_history =
-            |time_ms| source.diverged_at(head, time_ms).is_some() || is_moved && source.is_unverifiable(head, time_ms);
-        if source.head()? < head || time_ms.is_some_and(has_other_history) {
-            return Err(replaced());
-        }
+        let mut source = main.with_branch(bookmark.branch, self.identity.clone());
         // The follower is not awaited, so that a locked file does not occupy the caller's thread.
         source.follower = file.as_ref().map(|file| start_following(&store, file)).transpose()?;
         Ok(source)
@@ -190,7 +181,7 @@ impl ClosableSource {
 
     /// Closes a source whose directory has been moved or replaced, so that it is opened again.
     fn close_if_moved<T>(&self, outcome: Result<T>) -> Result<T> {
-        if outcome.is_err() && self.if_open().is_some_and(|source| !source.store().is_in_place()) {
+        if outcome.is_err() && self.if_open().is_some_and(|source| !source.is_in_place()) {
             self.close(true);
         }
         outcome
@@ -200,11 +191,10 @@ impl ClosableSource {
 fn describe(source: &LocalSource, fingerprint: Option<Fingerprint>) -> Result<Closed> {
     let store = source.store();
     let newest = store.head();
-    let branch = store.refs().branch_by_id(source.branch).map_err(of_store)?;
+    let bookmark = Bookmark::at_head(&store, source.branch).map_err(|error| source.of_history(error))?;
     Ok(Closed {
-        heads: Heads { branch: branch.head, store: newest.max(branch.head) },
-        time_ms: source.time_of(branch.head),
-        branch_name: branch.name,
+        heads: Heads { branch: bookmark.version, store: newest.max(bookmark.version) },
+        bookmark,
         fingerprint: fingerprint.map(Arc::new),
     })
 }
@@ -306,23 +296,12 @@ impl Source for ClosableSource {
     }
 
     fn time_of(&self, version: Version) -> Option<i64> {
-        let known = self.if_closed(|closed| (closed.heads.branch == version).then_some(closed.time_ms));
+        let known = self.if_closed(|closed| (closed.heads.branch == version).then_some(closed.bookmark.time_ms));
         known.flatten().unwrap_or_else(|| self.source().ok()?.time_of(version))
     }
 
-    fn diverged_at(&self, version: Version, time_ms: i64) -> Option<Version> {
-        self.source().ok()?.diverged_at(version, time_ms)
-    }
-
-    fn is_unverifiable(&self, version: Version, time_ms: i64) -> bool {
-        self.source().map_or(true, |source| source.is_unverifiable(version, time_ms))
-    }
-
-    fn branch_name(&self) -> String {
-        match &*self.state.lock() {
-            State::Open { source, .. } => source.branch_name(),
-            State::Closed(closed) => closed.branch_name.clone(),
-        }
+    fn find_commit(&self, version: Version, time_ms: Option<i64>) -> Result<Presence> {
+        self.source()?.find_commit(version, time_ms)
     }
 
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)> {

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use glob::{MatchOptions, Pattern};
-use maniac_base::Kind;
+use maniac_base::{Kind, SourceName};
 use maniac_follow::is_plain_file;
 use maniac_model::error::{Error, Result};
-use maniac_model::source::TenantAddress;
+use maniac_model::source::{Source, TenantAddress};
+use parking_lot::Mutex;
 
 use crate::store::{LocalSource, of_store, store_name};
 
@@ -23,7 +24,7 @@ pub struct TenantListing {
 
 enum Scope {
     Directory(PathBuf),
-    Store(LocalSource),
+    Store(Mutex<LocalSource>),
 }
 
 impl TenantListing {
@@ -33,6 +34,7 @@ impl TenantListing {
     /// # Errors
     /// Returns `Input` for a URL, and for a pattern that is malformed or has no wildcard.
     pub fn of_paths(pattern: &str) -> Result<TenantListing> {
+        let kind = SourceName::parse(pattern).map_err(Error::input)?.kind;
         let refuse = |why: &str| Err(Error::input(format!("{pattern} {why}")));
         let Some(wildcard) = pattern.find(WILDCARDS) else {
             return refuse(
@@ -41,7 +43,7 @@ impl TenantListing {
         };
         let (directory, rest) = pattern.split_at(pattern[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
         let rest = rest.trim_end_matches('/');
-        if pattern.contains("://") {
+        if kind.is_remote() {
             return refuse("is a URL, and only local paths can be listed: call maniac_attach for each store");
         } else if rest.split('/').any(|part| matches!(part, "" | "." | "..")) {
             return refuse("has an empty name, . or .. after a wildcard: give the path without them");
@@ -56,26 +58,39 @@ impl TenantListing {
     /// Fails if the pattern is malformed, or if the store cannot be opened.
     pub fn of_branches(location: &str, pattern: &str, keyfile: Option<&str>) -> Result<TenantListing> {
         let pattern = parse(pattern)?;
-        let location = match location.contains("://") {
+        let location = match SourceName::parse(location).map_err(Error::input)?.kind.is_remote() {
             true => location.to_owned(),
             false => std::path::absolute(location).map_err(Error::source)?.to_string_lossy().into_owned(),
         };
-        Ok(TenantListing { pattern, scope: Scope::Store(LocalSource::open(&location, "main", keyfile)?) })
+        Ok(TenantListing { pattern, scope: Scope::Store(LocalSource::open(&location, "main", keyfile)?.into()) })
     }
 
     /// Returns the directory or the store that contains all tenants.
     pub fn location(&self) -> String {
         match &self.scope {
             Scope::Directory(directory) => directory.to_string_lossy().into_owned(),
-            Scope::Store(source) => source.identity.location.clone(),
+            Scope::Store(source) => source.lock().identity.location.clone(),
         }
     }
 
     /// Returns the name of that directory or store, if it has one.
-    pub fn default_name(&self) -> Option<&str> {
+    pub fn default_name(&self) -> Option<String> {
         match &self.scope {
-            Scope::Directory(directory) => directory.file_name()?.to_str(),
-            Scope::Store(source) => store_name(&source.identity.location),
+            Scope::Directory(directory) => directory.file_name()?.to_str().map(str::to_owned),
+            Scope::Store(_) => store_name(&self.location()).map(str::to_owned),
+        }
+    }
+
+    /// Waits until the replica of a bucket or a cluster has the branches that exist now.
+    ///
+    /// # Errors
+    /// Fails if the source is unreachable.
+    pub fn catch_up(&self) -> Result<()> {
+        let Scope::Store(source) = &self.scope else { return Ok(()) };
+        let source = source.lock().clone();
+        match source.identity.kind().is_remote() && source.is_in_place() {
+            true => source.catch_up(std::time::Duration::ZERO),
+            false => Ok(()),
         }
     }
 
@@ -87,7 +102,11 @@ impl TenantListing {
         match &self.scope {
             Scope::Directory(directory) => self.paths(directory),
             Scope::Store(source) => {
-                source.check_location()?;
+                let mut source = source.lock();
+                // Each tenant decides for itself whether a new store continues its history.
+                if !source.is_in_place() {
+                    *source = LocalSource::open(&source.identity.location, "main", source.keyfile.as_deref())?;
+                }
                 let names = source.store().refs().branches().map_err(of_store)?.into_iter().map(|branch| branch.name);
                 let address = |branch: String| TenantAddress {
                     name: tenant_name(self.pattern.as_str(), &branch).to_owned(),

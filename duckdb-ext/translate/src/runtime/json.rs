@@ -8,6 +8,7 @@
 //! | number | `n`, a double as 16 hexadecimal digits that keep its order, then `i` or `r` |
 //! | text | `t`, then the text |
 
+use maniac_model::schema::{ColumnType, cast_text};
 use maniac_model::source::Value;
 
 use super::{Checked, json_syntax, number};
@@ -22,6 +23,8 @@ pub const KEY: &str = "_maniac_json_key";
 pub const NUMBER: &str = "_maniac_json_number";
 /// The name of [`to_text`].
 pub const TEXT: &str = "_maniac_json_text";
+/// The name of [`display`].
+pub const DISPLAY: &str = "_maniac_json_display";
 
 const UNUSUAL: &str = "a JSON document is not one that all versions of SQLite read alike";
 const SIGN: u64 = 1 << 63;
@@ -153,6 +156,14 @@ pub fn to_number(tagged: &str) -> Checked<f64> {
 /// Fails for a number.
 pub fn to_text(tagged: &str) -> Checked<&str> {
     tagged.strip_prefix('t').ok_or("it uses a number from JSON as a text")
+}
+
+/// Returns the value as a text, as DuckDB's own `->>` does.
+///
+/// # Errors
+/// Fails unless the text is tagged.
+pub fn display(tagged: &str) -> Checked<Option<String>> {
+    Ok(cast_text(&untagged(tagged)?, ColumnType::Varchar))
 }
 
 /// Returns SQLite's value.

@@ -1,4 +1,4 @@
-//! The functions that a routed query calls in DuckDB. The extension registers them.
+//! The functions that a translation calls in DuckDB. The extension registers them.
 
 pub mod json;
 mod json_syntax;
@@ -13,3 +13,9 @@ pub type Checked<T> = Result<T, &'static str>;
 pub const LOWER: &str = "_maniac_lower";
 /// The function that converts them to upper case.
 pub const UPPER: &str = "_maniac_upper";
+
+/// Returns true if the translation of a view calls one of these functions.
+pub(crate) fn is_called_by(query: &str) -> bool {
+    let mut rests = query.split("_maniac_").skip(1);
+    rests.any(|rest| rest.trim_start_matches(|letter| matches!(letter, 'a'..='z' | '_')).starts_with('('))
+}

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use maniac_base::{BranchId, Version, checksum};
+use maniac_base::{BranchId, SourceName, Version, checksum};
 use maniac_sqlite_format::{Schema, Table, TableKind};
 use maniac_store::Store;
 
@@ -34,12 +34,15 @@ fn is_allowed(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '_' | '-')
 }
 
-/// Returns the store's file name up to its first dot, followed by the branch unless that is `main`.
-fn default_name(store: &Store, branch: BranchId, branch_name: &str) -> String {
-    let file = store.path().file_name().unwrap_or_default().to_string_lossy();
+/// Returns the source's file name up to its first dot, followed by the branch unless that is `main`.
+fn default_name(source: &str, branch_name: &str) -> Result<String, HistoryError> {
+    let file = SourceName::parse(source).map_err(HistoryError::BadEventOption)?.file_name();
+    let unnamed =
+        || HistoryError::BadEventOption("a cluster's URL has no name for the topics: give name (--name)".into());
+    let file = file.ok_or_else(unnamed)?;
     let stem = file.split('.').find(|part| !part.is_empty()).unwrap_or("maniac");
-    let name = if branch == BranchId::MAIN { stem.to_owned() } else { format!("{stem}-{branch_name}") };
-    name.replace(|character| !is_allowed(character), "_")
+    let name = if branch_name == "main" { stem.to_owned() } else { format!("{stem}-{branch_name}") };
+    Ok(name.replace(|character| !is_allowed(character), "_"))
 }
 
 fn parse_tables(json: &str) -> Result<Vec<String>, HistoryError> {
@@ -53,16 +56,17 @@ fn parse_tables(json: &str) -> Result<Vec<String>, HistoryError> {
 }
 
 impl Publication {
-    /// `tables` is a JSON array of names.
+    /// `tables` is a JSON array of names. `url` is that of the source, if `store` is its replica.
     pub fn new(
         store: &Arc<Store>,
         branch: BranchId,
-        name: Option<String>,
+        (name, url): (Option<String>, Option<String>),
         tables: Option<&str>,
         encoding: Encoding,
     ) -> Result<Publication, HistoryError> {
         let branch_name = store.refs().branch_by_id(branch)?.name;
-        let name = name.unwrap_or_else(|| default_name(store, branch, &branch_name));
+        let source = url.unwrap_or_else(|| store.path().to_string_lossy().into_owned());
+        let name = name.map_or_else(|| default_name(&source, &branch_name), Ok)?;
         if name.is_empty() || !name.chars().all(is_allowed) {
             let message = format!("the name \"{name}\" cannot start a topic: use only ASCII letters, digits, _ and -");
             return Err(HistoryError::BadEventOption(message));

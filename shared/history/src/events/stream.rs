@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use maniac_base::Version;
+use maniac_base::{Presence, Version};
 use maniac_store::{Entry, Snapshot, StoreError};
 
 use super::changes::Changes;
@@ -15,7 +15,7 @@ use super::scan::State;
 use super::selection::TableSelection;
 use crate::difference::difference_in_pieces;
 use crate::pieces::Pieces;
-use crate::{Follower, HistoryError, Stream, schema_of};
+use crate::{Bookmark, Follower, HistoryError, Stream, commit_time, schema_of};
 
 const PRUNED: &str = "the retention has pruned that part of the history";
 const DIVERGED: &str = "the store has been restored or has lost commits, and no longer has that version";
@@ -254,19 +254,16 @@ impl Events {
 
     /// Returns true if the branch has another transaction at the step's version, or none.
     fn has_diverged(&self, id: &StepId) -> Result<bool, HistoryError> {
-        match self.commit_time(id.version)? {
-            Some(time_ms) => Ok(id.time_ms != 0 && time_ms != id.time_ms),
-            None => Ok(self.snapshot(id.version)?.version() != id.version),
-        }
+        let ((store, branch), time_ms) = (self.stream.source(), Some(id.time_ms).filter(|time_ms| *time_ms != 0));
+        Ok(match (Bookmark { store: store.id(), branch, version: id.version, time_ms }).find_in(store)? {
+            Presence::Unknown => self.snapshot(id.version)?.version() != id.version,
+            presence => presence != Presence::Present,
+        })
     }
 
-    /// Returns the time of the branch's transaction at a version, unless that is pruned or absent.
     fn commit_time(&self, version: Version) -> Result<Option<i64>, HistoryError> {
-        let Some(previous) = version.0.checked_sub(1) else { return Ok(None) };
-        match self.stream.headers(Version(previous))?.next().transpose() {
-            Err(error) if is_pruned(&error) => Ok(None),
-            header => Ok(header?.filter(|header| header.version == version).map(|header| header.time_ms)),
-        }
+        let (store, branch) = self.stream.source();
+        commit_time(store, branch, version)
     }
 
     fn snapshot(&self, version: Version) -> Result<Arc<Snapshot>, HistoryError> {

@@ -27,7 +27,7 @@ pub const BRANCHES: Relation = Relation {
 /// # Errors
 /// `Store` if the log cannot be read.
 pub fn branches(store: &Arc<Store>) -> Result<Rows, HistoryError> {
-    let branches = store.refs().branches()?;
+    let branches = store.refs().all_branches()?;
     let name_of = |id| branches.iter().find(|branch| branch.id == id).map(|branch| branch.name.clone());
     let row = |branch: &maniac_store::Branch| {
         Ok(vec![

@@ -57,7 +57,7 @@ impl Point {
     pub fn snapshot(&self, store: &Arc<Store>, branch: BranchId) -> Result<Snapshot, HistoryError> {
         let moment = match self {
             Point::Version(version) => VersionRef::parse(&version.to_string())?,
-            Point::Text(text) => match store.refs().branches()?.into_iter().find(|branch| branch.name == *text) {
+            Point::Text(text) => match store.refs().all_branches()?.into_iter().find(|branch| branch.name == *text) {
                 Some(branch) => return Ok(store.newest_snapshot(branch.id)?.1),
                 None => match VersionRef::parse(text) {
                     Ok(VersionRef::Tag(name)) => match store.refs().tags()?.into_iter().find(|tag| tag.name == name) {

@@ -30,6 +30,8 @@ pub struct EventsOf {
     pub to: Option<Point>,
     /// The prefix of the topics. The default is derived from the names of the store and the branch.
     pub name: Option<String>,
+    /// The URL of the bucket or cluster, if the store is its replica.
+    pub url: Option<String>,
     /// A JSON array with the names of the tables to include. The default is all tables.
     pub tables: Option<String>,
     /// `initial`, which is the default, `when_needed`, `always` or `no_data`.
@@ -66,7 +68,7 @@ pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
     let earlier = if let Start::Position(position) = &start { position.step.encoding } else { Encoding::default() };
     let encoding = earlier.with(of.format.as_deref(), of.on_mismatch.as_deref(), of.time_unit.as_deref())?;
     let replace_by = ReplaceBy::parse(of.replace_by.as_deref(), encoding)?;
-    let publication = Publication::new(store, branch, of.name, of.tables.as_deref(), encoding)?;
+    let publication = Publication::new(store, branch, (of.name, of.url), of.tables.as_deref(), encoding)?;
     let row = |Event { version, op, topic, key, value, position }| {
         let (topic, key, position) = (Field::Text(topic), Field::Text(key), Field::Text(position));
         vec![Field::count(version.0), Field::text(op), topic, key, value.into(), position]

@@ -31,10 +31,7 @@ pub const MIGRATIONS: Relation = Relation {
 /// # Errors
 /// Fails if the store or a migration's record cannot be read.
 pub fn migrations(store: &Arc<Store>) -> Result<Rows, HistoryError> {
-    let mut rows = Vec::new();
-    for name in Record::names(store)? {
-        rows.extend(Record::read(store, &name)?.map(row).transpose()?);
-    }
+    let rows = Record::all(store)?.into_iter().map(row).collect::<Result<Vec<_>, _>>()?;
     Ok(Box::new(rows.into_iter().map(Ok)))
 }
 

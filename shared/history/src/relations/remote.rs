@@ -25,6 +25,8 @@ pub const REMOTE: Relation = Relation {
         ("failures", Type::Integer),
         ("last_error", Type::Text),
         ("upload_interval_ms", Type::Integer),
+        ("store_corruption", Type::Text),
+        ("warning", Type::Text),
     ],
 };
 
@@ -41,7 +43,10 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     let versions = head.0.saturating_sub(shipped.version.0);
     // The lag is the age of the oldest commit not yet uploaded, or else an upper bound of it.
     let oldest = store.replication_source().end_of(shipped.version.next()).ok().flatten();
-    let oldest_ms = oldest.map_or(shipped.time_ms.max(store.created_ms()), |(_, time_ms)| time_ms);
+    // The first entries of a cluster that was founded empty have no time.
+    let oldest_ms = oldest
+        .filter(|(_, time_ms)| *time_ms != 0)
+        .map_or(shipped.time_ms.max(store.created_ms()), |(_, time_ms)| time_ms);
     let ms = if versions == 0 { 0 } else { store.now_ms() - oldest_ms };
     let is_idle = || !TaskLock::is_taken(&**store.disk(), store.path(), Task::Upload).unwrap_or(false);
     let stopped = (ms > OVERDUE_MS + shipped.interval_ms as i64 && is_idle()).then(|| {
@@ -53,6 +58,9 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     });
     // A checkpoint may be pruned while it is read, which must not fail the status.
     let pack_bytes = if versions == 0 { 0 } else { bulk_bytes(store, shipped.version, head).unwrap_or(0) };
+    let store_corruption = shipped.error.clone().filter(|_| shipped.is_store_corrupt);
+    let warning =
+        shipped.gc_error.iter().chain(&shipped.warning).cloned().reduce(|one, other| format!("{one}; {other}"));
     let row = vec![
         Field::Text(remote.url),
         Field::count(shipped.version.0),
@@ -65,6 +73,8 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         Field::count(shipped.failures),
         shipped.corruption.or(shipped.error).or(stopped).into(),
         if shipped.interval_ms == 0 { Field::Null } else { Field::count(shipped.interval_ms) },
+        store_corruption.into(),
+        warning.into(),
     ];
     Ok(Box::new(std::iter::once(Ok(row))))
 }

@@ -19,7 +19,7 @@ pub const TAGS: Relation = Relation {
 /// # Errors
 /// `Store` if the log cannot be read.
 pub fn tags(store: &Arc<Store>) -> Result<Rows, HistoryError> {
-    let (tags, branches) = (store.refs().tags()?, store.refs().branches()?);
+    let (tags, branches) = (store.refs().tags()?, store.refs().all_branches()?);
     let row = move |tag: maniac_store::Tag| {
         let branch = branches.iter().find(|branch| branch.id == tag.branch).map(|branch| branch.name.clone());
         Ok(vec![Field::Text(tag.name), branch.into(), Field::count(tag.version.0), Field::Time(tag.created_ms)])

@@ -1,0 +1,118 @@
+//! Tracks how SQLite represents the columns whose types do not suffice to translate a view.
+//!
+//! For example, `paid <= '2026-12-31'` depends on whether the texts have a time of day. A column is
+//! scanned when a view first needs it, and each batch then adds its values.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_model::backoff::Backoff;
+use maniac_model::error::Result;
+use maniac_model::schema::{ColumnProfile, MirrorTable, Representation};
+use maniac_model::source::{Commit, RowChange, Source};
+use maniac_model::sql::{Sql, ident};
+use maniac_sqlite_format::{Schema, Table};
+use maniac_translate::{ColumnFacts, Outcome, Untranslatable, relation_of, translate};
+
+use crate::load::rejects::Rejects;
+
+/// The tables that views may read.
+pub struct ViewInputs<'a> {
+    pub source: &'a dyn Source,
+    pub version: Version,
+    pub schema: &'a Schema,
+    /// Returns a source table's unmapped mirror, or the reason why it has none.
+    pub find: &'a dyn Fn(&Table) -> Outcome<Arc<MirrorTable>>,
+    pub rejects: &'a Rejects,
+    pub is_in_lake: bool,
+}
+
+#[derive(Default)]
+pub struct ViewProfiles {
+    version: Version,
+    /// The profiles by the source table's name and the column's index.
+    columns: HashMap<(String, usize), ColumnProfile>,
+    /// Is scheduled when a value has left a column that mixes formats, which may have repaired it.
+    rescan: Backoff,
+}
+
+impl ViewProfiles {
+    /// Translates a view. If the types do not suffice, scans the ambiguous columns that views name.
+    pub fn translate(&mut self, statement: &str, inputs: &ViewInputs<'_>) -> Outcome<Sql> {
+        let profiles = RefCell::new(self);
+        let attempt = |scanned: &str| {
+            let describe = |definition: &Table| {
+                let table = (inputs.find)(definition)?;
+                relation_of(&ident(&table.name), &table, definition, |index, is_ambiguous| {
+                    let column = &table.columns[index];
+                    if inputs.rejects.has(&table.name, &column.name) {
+                        return Ok(ColumnFacts::HasRejects);
+                    } else if !is_ambiguous || !scanned.contains(&column.source.to_ascii_lowercase()) {
+                        return Ok(ColumnFacts::Declared);
+                    }
+                    let found = profiles.borrow_mut().of(inputs.source, inputs.version, &table, index);
+                    let found = found.map_err(|error| Untranslatable(error.summary()))?;
+                    Ok(found.map_or(ColumnFacts::Declared, ColumnFacts::Stored))
+                })
+            };
+            translate(statement, inputs.schema, &describe, inputs.is_in_lake)
+        };
+        let views = inputs.schema.rows.iter().filter(|row| row.kind == "view").filter_map(|row| row.sql.as_deref());
+        attempt("").or_else(|_| attempt(&views.collect::<String>().to_ascii_lowercase()))
+    }
+
+    /// Returns the representation of all values that a column has at a version.
+    fn of(
+        &mut self,
+        source: &dyn Source,
+        at: Version,
+        table: &MirrorTable,
+        index: usize,
+    ) -> Result<Option<Representation>> {
+        if std::mem::replace(&mut self.version, at) != at {
+            self.columns.clear();
+        }
+        let (key, column_type) = ((table.source.clone(), index), table.columns[index].column_type);
+        if self.columns.get(&key).is_none_or(|profile| profile.column_type() != column_type) {
+            let mut profile = ColumnProfile::new(column_type);
+            let mut reader = source.scan(at, &table.source)?.reader(&[index]);
+            ColumnProfile::add_all(std::slice::from_mut(&mut profile), &mut *reader)?;
+            self.columns.insert(key.clone(), profile);
+        }
+        Ok(self.columns[&key].representation())
+    }
+
+    /// Adds the values of a commit. Returns true if a representation may have changed.
+    pub fn apply(&mut self, commit: &Commit) -> bool {
+        let count = self.columns.len();
+        self.version = commit.version;
+        self.columns.retain(|(table, index), profile| {
+            let mut altered = commit.schema.iter().flatten().filter_map(|change| change.before.as_ref());
+            if altered.any(|name| name == table) || commit.unfollowed().any(|name| name == table) {
+                return false;
+            }
+            let before = profile.representation();
+            for row in commit.tables.iter().filter(|changes| changes.table == *table).flat_map(|changes| &changes.rows)
+            {
+                let value = match row {
+                    RowChange::Insert(row) => row.get(*index),
+                    RowChange::Update { new, .. } => new.get(*index).and_then(Option::as_ref),
+                    RowChange::Delete(_) => None,
+                };
+                value.into_iter().for_each(|value| profile.add(value));
+                if !profile.is_lossless()
+                    && matches!((row, value), (RowChange::Delete(_), _) | (RowChange::Update { .. }, Some(_)))
+                {
+                    self.rescan.schedule();
+                }
+            }
+            profile.representation() == before
+        });
+        if self.rescan.take_due() {
+            self.columns.retain(|_, profile| profile.is_lossless());
+        }
+        self.columns.len() < count
+    }
+}

@@ -1,0 +1,35 @@
+//! Converts a mirror whose lake has inlined rows, as earlier releases wrote them.
+
+use std::collections::BTreeSet;
+
+use maniac_model::error::Result;
+use maniac_model::sql::sql;
+use maniac_sink::{Connection, upgrade};
+
+use crate::apply::applier::Applier;
+use crate::tiers::backup;
+
+/// Replaces each history, view and metadata table that has inlined rows with a copy in files.
+/// Returns the schema's other inlined tables. The caller reloads those that it mirrors.
+pub fn replace_inlined_tables(applier: &mut Applier) -> Result<BTreeSet<String>> {
+    let mut inlined = upgrade::inlined_tables(applier.connection())?;
+    if inlined.is_empty() {
+        return Ok(inlined);
+    }
+    let histories = applier.mappings().iter().filter_map(|(_, mapping)| Some(mapping.history().ok()??.name));
+    let own =
+        [histories.collect(), applier.state().views.tables(), backup::table_names(applier.connection())?].concat();
+    let is_own = |name: &String| name.starts_with("_maniac_") || own.iter().any(|own| own.eq_ignore_ascii_case(name));
+    let copied: Vec<String> = inlined.extract_if(.., is_own).collect();
+    applier.transaction(|cx| {
+        cx.sink.check_owner()?;
+        let connection @ Connection { session, target, .. } = cx.sink.connection();
+        connection.with_continuity(|continuity| continuity.files().histories.extend(copied.clone()));
+        for table in &copied {
+            session.run(&sql!("CREATE OR REPLACE TABLE {0} AS FROM {0}", target.table(table)))?;
+        }
+        cx.sink.set_commit_message("inlined rows written to files", None)
+    })?;
+    applier.committed_schema_change();
+    Ok(inlined)
+}

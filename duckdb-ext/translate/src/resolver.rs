@@ -1,0 +1,49 @@
+//! Resolves the names of tables, and inlines views.
+
+use maniac_route::protocol::Query;
+use maniac_sqlite_format::{Schema, Table};
+
+use crate::error::{Outcome, Untranslatable};
+use crate::scope::{Budget, Relation, Scope};
+use crate::statement;
+
+/// Describes a table of the schema with [`relation_of`](crate::relation_of).
+pub type Tables<'a> = &'a dyn Fn(&Table) -> Outcome<Relation>;
+
+pub struct Resolver<'a> {
+    routed: Option<&'a Query>,
+    schema: &'a Schema,
+    tables: Tables<'a>,
+    budget: Budget,
+}
+
+impl<'a> Resolver<'a> {
+    pub fn new(routed: Option<&'a Query>, schema: &'a Schema, tables: Tables<'a>) -> Resolver<'a> {
+        Resolver { routed, schema, tables, budget: Budget::default() }
+    }
+
+    /// Translates a SELECT or CREATE VIEW statement whose columns must all be readable.
+    pub fn translate(&self, sql: &str) -> Outcome<Relation> {
+        let relation = self.inline(sql)?;
+        relation.columns.iter().try_for_each(|column| column.readable().map(drop)).map(|()| relation)
+    }
+
+    fn inline(&self, sql: &str) -> Outcome<Relation> {
+        statement::translate(&Scope {
+            routed: self.routed,
+            ..Scope::new(sql, &|name| self.resolve(name), &self.budget)
+        })
+    }
+
+    fn resolve(&self, name: &str) -> Outcome<Relation> {
+        match (self.schema.table(name), view_statement(self.schema, name)) {
+            (Some(table), _) => (self.tables)(table),
+            (None, Some(sql)) => self.inline(sql),
+            (None, None) => Err(Untranslatable(format!("it reads {name}, which the mirror does not have"))),
+        }
+    }
+}
+
+pub fn view_statement<'s>(schema: &'s Schema, name: &str) -> Option<&'s str> {
+    schema.rows.iter().find(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name))?.sql.as_deref()
+}

@@ -1,0 +1,101 @@
+//! Decides whether a source still continues what a consumer has read.
+//!
+//! A restored store keeps its id and reuses version numbers, so a commit is identified by its
+//! version together with its time. Mirrors, replicas and publishers all use these checks.
+
+use std::sync::Arc;
+
+use maniac_base::{BranchId, Presence, StoreId, Version};
+use maniac_store::{Store, StoreError, VersionRef};
+
+use crate::HistoryError;
+
+/// The last commit that a consumer has read of a branch.
+#[derive(Clone, Copy, Debug)]
+pub struct Bookmark {
+    /// The id of the store.
+    pub store: StoreId,
+    /// The id of the branch.
+    pub branch: BranchId,
+    /// The version of the commit.
+    pub version: Version,
+    /// Its time in milliseconds since the Unix epoch, unless its entry had been pruned.
+    pub time_ms: Option<i64>,
+}
+
+impl Bookmark {
+    /// Marks the head of a branch, even if the store's directory has been removed or replaced.
+    ///
+    /// # Errors
+    /// `Store` if the branch no longer exists, or its log cannot be read.
+    pub fn at_head(store: &Arc<Store>, branch: BranchId) -> Result<Bookmark, HistoryError> {
+        let version = store.branch_head(branch)?;
+        // The files at the path of a replaced store may have another history.
+        let time_ms = match store.is_in_place() {
+            true => commit_time(store, branch, version)?,
+            false => store.recent_commit_time(version),
+        };
+        Ok(Bookmark { store: store.id(), branch, version, time_ms })
+    }
+
+    /// Finds out whether the history of `store` contains the commit.
+    ///
+    /// # Errors
+    /// `Store` if the branch was dropped, or its log cannot be read.
+    pub fn find_in(&self, store: &Arc<Store>) -> Result<Presence, HistoryError> {
+        let Bookmark { branch, version, time_ms, .. } = *self;
+        let head = match (store.id() == self.store).then(|| store.branch_head(branch)) {
+            None | Some(Err(StoreError::NoSuchBranch { .. })) => return Ok(Presence::Absent { common: Version(0) }),
+            Some(head) => head?,
+        };
+        let stored = if version > head { None } else { commit_time(store, branch, version)? };
+        if version == Version(0) || stored.is_some() && stored == time_ms {
+            return Ok(Presence::Present);
+        }
+        let Some(time_ms) = time_ms else {
+            return Ok(if version > head { Presence::Absent { common: head } } else { Presence::Unknown });
+        };
+        // A restored history has nothing between its fork and the time of the abandoned commit.
+        let then = store.refs().resolve(branch, VersionRef::Time(time_ms)).ok();
+        let common = then.filter(|then| *then < version);
+        let is_confirmed = common.map_or(Ok(None), |common| commit_time(store, branch, common))?.is_some();
+        Ok(match then {
+            _ if version > head => Presence::Absent { common: common.unwrap_or(head) },
+            _ if stored.is_some() || is_confirmed => Presence::Absent { common: common.unwrap_or(Version(0)) },
+            Some(then) if then >= version => Presence::Present,
+            _ => Presence::Unknown,
+        })
+    }
+}
+
+/// Returns the time of a branch's transaction in milliseconds since the Unix epoch, or `None` if
+/// the branch has none at this version, or its entry has been pruned.
+///
+/// # Errors
+/// `Store` if the branch does not exist, or its log cannot be read.
+pub fn commit_time(store: &Arc<Store>, branch: BranchId, version: Version) -> Result<Option<i64>, HistoryError> {
+    let Some(previous) = version.0.checked_sub(1) else { return Ok(None) };
+    // This also serves a replica that starts at the version, and has no entry for it.
+    if let Some(time_ms) = store.recent_commit_time(version)
+        && store.branch_head(branch)? == version
+    {
+        return Ok(Some(time_ms));
+    }
+    match store.entries(branch, Version(previous))?.transactions().headers().next().transpose() {
+        Err(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }) => Ok(None),
+        header => Ok(header?.filter(|header| header.version == version).map(|header| header.time_ms)),
+    }
+}
+
+/// Returns the head of a branch, provided that it still has the name under which it was opened.
+///
+/// # Errors
+/// `Renamed` if it has another name, and `Store` if it was dropped.
+pub fn named_head(store: &Arc<Store>, branch: BranchId, name: &str) -> Result<Version, HistoryError> {
+    let branch = store.refs().branch_by_id(branch)?;
+    if branch.name == name {
+        Ok(branch.head)
+    } else {
+        Err(HistoryError::Renamed { was: name.into(), now: branch.name })
+    }
+}
