@@ -52,6 +52,10 @@ def family(child, grandchild="ON DELETE CASCADE"):
         CREATE TABLE c(id PRIMARY KEY, p {child}); CREATE TABLE g(id PRIMARY KEY, c REFERENCES c {grandchild})"""
 
 
+def identity(columns, table="p"):
+    return f"; SELECT maniac_merge_rule('{table}', 'identified by ({columns})')"
+
+
 DELETE, ADOPT = "DELETE FROM p WHERE id = 1", "INSERT INTO c VALUES ('c', 1), ('d', 1); INSERT INTO g VALUES ('g', 'd')"
 RENAME, BY_CODE = "UPDATE p SET code = 'uno' WHERE id = 1", "INSERT INTO c VALUES ('c', 'one')"
 TAGS = """CREATE TABLE p(id INTEGER PRIMARY KEY, name); CREATE UNIQUE INDEX u ON p(lower(name) DESC) WHERE name != '';
@@ -67,8 +71,10 @@ ACTIONS = [
     (family("REFERENCES p ON DELETE CASCADE", "ON DELETE RESTRICT"), DELETE, ADOPT, "0,zero 1,one|c,1 d,1|g,d"),
     (family("REFERENCES p(code) ON UPDATE CASCADE"), RENAME, BY_CODE, "0,zero 1,uno|c,uno|"),
     (family("REFERENCES p(code) ON DELETE CASCADE"), RENAME, BY_CODE, "0,zero 1,one|c,one|"),
-    (family("REFERENCES p ON UPDATE CASCADE").replace("UNIQUE", ""), "UPDATE p SET id = 7 WHERE id = 1", ADOPT, "0,zero 7,one|c,7 d,7|g,d"),
-    (family("REFERENCES p ON DELETE CASCADE"), "REPLACE INTO p VALUES (7, 'one')", ADOPT, "0,zero 7,one|c,7 d,7|g,d"),
+    (family("REFERENCES p ON UPDATE CASCADE").replace("UNIQUE", ""), "UPDATE p SET id = 7 WHERE id = 1", ADOPT, "0,zero 1,one 7,one|c,1 d,1|g,d"),
+    (family("REFERENCES p ON UPDATE CASCADE") + identity("code"), "UPDATE p SET id = 7 WHERE id = 1", ADOPT, "0,zero 7,one|c,7 d,7|g,d"),
+    (family("REFERENCES p ON DELETE CASCADE"), "REPLACE INTO p VALUES (7, 'one')", ADOPT, "0,zero 7,one||"),
+    (family("REFERENCES p ON DELETE CASCADE") + identity("code"), "REPLACE INTO p VALUES (7, 'one')", ADOPT, "0,zero 7,one|c,7 d,7|g,d"),
     ("CREATE TABLE p(id PRIMARY KEY, up REFERENCES p); INSERT INTO p VALUES (1, NULL), (2, 1), (3, 1)",
      "DELETE FROM p", "INSERT INTO p VALUES (4, 2)", "1,None 2,1 4,2"),
     ("CREATE TABLE p(id TEXT PRIMARY KEY COLLATE NOCASE); CREATE TABLE c(p REFERENCES p ON DELETE CASCADE);"
@@ -77,8 +83,10 @@ ACTIONS = [
 # The first side wins.
 CHOICES = [
     (TAGS, "INSERT INTO p VALUES (1, 'x'); INSERT INTO c VALUES ('n', 1)",
+     "INSERT INTO p VALUES (2, 'X'); INSERT INTO c VALUES ('n', 2), ('m', 2); INSERT INTO g VALUES ('n', 2)", "1,x|n,1|"),
+    (TAGS + identity("name"), "INSERT INTO p VALUES (1, 'x'); INSERT INTO c VALUES ('n', 1)",
      "INSERT INTO p VALUES (2, 'X'); INSERT INTO c VALUES ('n', 2), ('m', 2); INSERT INTO g VALUES ('n', 2)", "1,x|m,1 n,1|n,1"),
-    (TAGS, "INSERT INTO p VALUES (1, 'x'), (2, 'y'); INSERT INTO c VALUES ('n', 1)",
+    (TAGS + identity("name"), "INSERT INTO p VALUES (1, 'x'), (2, 'y'); INSERT INTO c VALUES ('n', 1)",
      "INSERT INTO p VALUES (1, 'y'), (2, 'x'); INSERT INTO c VALUES ('m', 1), ('m', 2), ('o', 1)", "1,x 2,y|m,1 m,2 n,1 o,2|"),
     (family("REFERENCES p", "") + "; INSERT INTO c VALUES ('old', 1)", "INSERT INTO p VALUES (2, 'a'); INSERT INTO c VALUES ('a', 2)",
      "INSERT INTO p VALUES (2, 'b'); UPDATE c SET p = 2; INSERT INTO c VALUES ('b', 2); INSERT INTO g VALUES ('g', 'b')",
@@ -87,7 +95,7 @@ CHOICES = [
     ("CREATE TABLE p(id PRIMARY KEY, a, b, c, CHECK (a < b)); INSERT INTO p VALUES (1, 1, 9, 0)",
      "UPDATE p SET a = 5", "UPDATE p SET b = 3, c = 1", "1,5,9,1"),
     (family("REFERENCES p ON DELETE CASCADE"), f"{DELETE}; CREATE VIEW v AS SELECT 1", f"{ADOPT}; CREATE VIEW v AS SELECT 2", "0,zero||"),
-    ("CREATE TABLE p(id PRIMARY KEY, a, b AS (lower(a)) UNIQUE); CREATE TABLE c(p REFERENCES p)",
+    ("CREATE TABLE p(id PRIMARY KEY, a, b AS (lower(a)) UNIQUE); CREATE TABLE c(p REFERENCES p)" + identity("b"),
      "INSERT INTO p VALUES (1, 'A')", "INSERT INTO p VALUES (2, 'a'); INSERT INTO c VALUES (2)", "1,A,a|1"),
 ]
 
@@ -100,13 +108,13 @@ def examples():
         loser[1].executescript(second)
         fails(lambda db=winner[1], name=loser[0]: call(db, "merge", name), "'ours' or 'theirs' resolves")
         for db in merges(winner, loser):
-            tables = [rows(db, f"SELECT * FROM {name}") for (name,) in rows(db, "SELECT name FROM sqlite_schema WHERE type = 'table'")]
+            tables = [rows(db, f"SELECT * FROM {name}") for (name,) in rows(db, "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'maniac%'")]
             found = "|".join(" ".join(sorted(",".join(map(str, row)) for row in table)) for table in tables)
             assert found == expected and listed(db), (setup, first, second, found)
 
 
 def searches_and_counters():
-    """Deleted, restored and united rows reach what triggers maintain."""
+    """Deleted, restored and united rows reach the indexes, and their counter is listed."""
     add = "INSERT INTO {0}(rowid, id) VALUES (new.rowid, new.id);"
     root = open_store()
     for grandchild, change, expected in [
@@ -122,11 +130,11 @@ def searches_and_counters():
             CREATE TRIGGER removed AFTER DELETE ON c BEGIN
                 UPDATE p SET n = n - 1 WHERE id = old.p; DELETE FROM own WHERE rowid = old.rowid;
                 INSERT INTO external(external, rowid, id) VALUES ('delete', old.rowid, old.id); END;
-            INSERT INTO c VALUES ('old', 1); SELECT maniac_merge_rule('p.n', 'sum')""")
+            INSERT INTO c VALUES ('old', 1); SELECT maniac_merge_rule('p.n', 'sum')""" + identity("code"))
         one[1].executescript(change)
         other[1].executescript(ADOPT + "; INSERT INTO p(id, code) VALUES (2, 'two'); INSERT INTO c VALUES ('e', 2)")
         for db in merges(one, other):
-            assert rows(db, "SELECT * FROM p WHERE n != (SELECT count(*) FROM c WHERE c.p = p.id)") == []
+            assert rows(db, "SELECT table_name, key ->> 'name' FROM maniac_conflicts WHERE kind = 'counter'") == [("p", "n")]
             assert [name for (name,) in rows(db, "SELECT id FROM c WHERE id != 'e' ORDER BY id")] == expected
             for index, word in itertools.product(["own", "external"], [*"cdef", "old"]):
                 assert rows(db, f"SELECT rowid FROM {index}(?)", word) == rows(db, "SELECT rowid FROM c WHERE id = ?", word)
@@ -140,7 +148,7 @@ def pulls():
     first.executescript(f"{DELETE}; INSERT INTO p VALUES (2, 'two'); SELECT maniac_push()")
     db = open_store()
     db.executescript("INSERT INTO c VALUES ('c', 1); INSERT INTO p VALUES (3, 'two'); INSERT INTO pins VALUES (3)")
-    call(db, "pull", "theirs")
+    call(db, "pull", "theirs, p=identified by (code)")
     assert rows(db, "SELECT * FROM pins") == [(2,)]
     assert rows(db, "SELECT local, resolution FROM maniac_resolved_conflicts ORDER BY kind") == [
         ('{"id":3,"code":"two"}', "replaced"),
@@ -170,7 +178,7 @@ def cost():
         other.executescript(DELETE + "; INSERT INTO p VALUES (3, 'x')")
         steps.append([])
         db.set_progress_handler(lambda: steps[-1].append(1), 1)
-        assert call(db, "merge", name, "theirs")["conflicts"] == 4
+        assert call(db, "merge", name, "theirs, p=identified by (code)")["conflicts"] == 4
     assert 0 < len(steps[1]) < 2 * len(steps[0]), [len(counted) for counted in steps]
 
 
@@ -228,7 +236,7 @@ def random_constraints():
         rng = random.Random(seed)
         schema, winner = random_schema(rng), branch(root)
         print(seed, schema)
-        winner[1].executescript(schema)
+        winner[1].executescript(schema + "".join(identity("a, b, x, y", f"t{n}") for n in range(3) if seed % 2))
         write_randomly(rng, winner[1], [1, 0, 0, 0])
         base, loser = notes(winner[1]), branch(winner[1])
         for _, db in winner, loser:
@@ -238,7 +246,7 @@ def random_constraints():
             missing = ((one | other) - base | one & other) - notes(db) - listed(db)
             assert not missing, (seed, missing)
             reasons |= {reason for (reason,) in rows(db, "SELECT reason FROM maniac_conflicts WHERE reason NOT NULL")}
-    for outcome in "is united", "deletion is withdrawn", "the row is deleted", "loses its reference":
+    for outcome in "is united", "the row is withdrawn", "deletion is withdrawn", "the row is deleted", "loses its reference":
         assert any(outcome in reason for reason in reasons), outcome
 
 

@@ -54,6 +54,8 @@ def renumbering():
             INSERT INTO colors(name) VALUES ('red')""")
     dev.execute("UPDATE orders SET parent = 2 WHERE id = 1")
     fails(lambda: call(dev, "merge", "main"), "conflict")
+    fails(lambda: call(dev, "merge", "main", "renumber"), "colors=identified by (name)")
+    call(dev, "merge_rule", "colors", "identified by (name)")
     before, expected = dump(dev), {"items": {"1": 2}, "orders": {"2": 4, "3": 5}}
     assert call(dev, "merge", "main", "renumber, dry run")["renumbered"] == expected
     assert_same(dev, before)
@@ -166,7 +168,9 @@ def revert_and_reset():
     assert call(db, "reset", first) == version
     assert maniac_json("reset", "s.maniac", "now")["version"] > version
     assert_same(db, now)
-    assert "Dry run" in maniac("revert", "s.maniac", call(db, "head"), "--dry-run")
+    head = call(db, "head")
+    assert "b: 7 -> 1" in maniac("revert", "s.maniac", head, "--dry-run")
+    assert call(db, "head") == head
     fails(lambda: call(db, "reset", 0), "did not exist")
     db.execute("BEGIN")
     fails(lambda: call(db, "reset", first), "transaction of its own")

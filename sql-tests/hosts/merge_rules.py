@@ -124,27 +124,20 @@ def counters():
     upsert = "INSERT INTO p VALUES (new.p, new.n) ON CONFLICT (id) DO UPDATE SET n = n + new.n"
     a, b, delete = "INSERT INTO c VALUES ('a', 1, 1);", "INSERT INTO c VALUES ('b', 1, 1);", "DELETE FROM c WHERE id = 'x';"
     add, restock = rule("p.n", "sum"), "UPDATE p SET n = n + 10;"
-    for setup, ours, theirs, *expected in [
-        (schema(up, down), a, b, 5, 5),
-        (schema(up, down) + add, a, b, 5),
-        (schema(up, down) + add, a, a, 4),
-        (schema(up, down) + add, delete, delete, 0),
-        (schema(up, down, 100) + add, delete + restock, delete + restock + a, 121),
-        (schema(up, down) + add, a, "INSERT INTO c VALUES ('a', 1, 2)", 4, 5),
-        (schema(up, "SELECT 1", 100) + add, a, a, 104),
-        (schema(up, "SELECT 1") + add, a + delete, b + delete, 5, 5),
-        (schema(total, total.replace("new", "old")), a, b, 5, 5),
-        (schema(total, total.replace("new", "old")) + add, a + delete, b + delete, 2),
-        (schema(upsert, down) + add, a, b, 5),
-        (schema(upsert, down) + add, a, a, 5, 5),
-    ]:
-        db = check(setup, ours, theirs, "SELECT n FROM p", *[(n,) for n in expected])
-    assert rows(db, "SELECT table_name, kind FROM maniac_conflicts") == [("p", "counter")]
-    # An initial stock follows its row to a new id, also if the calling statement reads a table.
-    sides = (f"INSERT INTO p VALUES (2, {n}); INSERT INTO c VALUES ({n}, 2, 1); {delete}" for n in (100, 200))
-    db = diverge(schema(up, down).replace(", p, n)", ", p REFERENCES p, n)") + add + rule("p", "renumber"), *sides)
-    rows(db, "SELECT maniac_merge('b') FROM maniac_merge_rules LIMIT 1")
-    assert rows(db, "SELECT * FROM p") == [(1, 0), (2, 201), (3, 101)]
+    # Independent changes add up by the rule. Without it, and after an overlap, a conflict is listed.
+    for triggers in (up, down), (upsert, down), (total, total.replace("new", "old")):
+        check(schema(*triggers) + add, a, b, "SELECT n FROM p", (5,))
+        db = check(schema(*triggers), a, b, "SELECT n FROM p", (4,), (4,))
+        assert rows(db, "SELECT rules FROM maniac_conflicts") == [('["p.n=sum"]',)]
+        for ours, theirs in (a, a), (delete, delete), (a + delete, b + delete), (a, "INSERT INTO c VALUES ('a', 1, 2)"):
+            db = diverge(schema(*triggers) + add, ours, theirs)
+            fails(lambda db=db: call(db, "merge", "b"), "conflict")
+            call(db, "merge", "b", "theirs")
+            assert ("p", "counter") in rows(db, "SELECT table_name, kind FROM maniac_conflicts")
+    check(schema(up, down, 100) + add, delete + restock, restock + a, "SELECT n FROM p", (121,))
+    # A row survives its deletion through an update that the triggers do not read.
+    setup = schema(up, down) + add + "ALTER TABLE c ADD memo"
+    check(setup, delete, "UPDATE c SET memo = 1", "SELECT table_name FROM maniac_conflicts WHERE kind = 'counter'", ("p",), ("p",))
 
 
 def counting(child, reference, parent, column, amount="1"):
@@ -153,12 +146,12 @@ def counting(child, reference, parent, column, amount="1"):
 
     bodies = {"INSERT": step("+", "new"), "DELETE": step("-", "old"), "UPDATE": step("-", "old") + step("+", "new")}
     triggers = (f"CREATE TRIGGER {column}_{event} AFTER {event} ON {child} BEGIN {body} END" for event, body in bodies.items())
-    wrong = f"SELECT * FROM {parent} p WHERE {column} <> (SELECT total({amount.format('c')}) FROM {child} c WHERE {reference} = p.id)"
-    return ";".join(triggers) + rule(f"{parent}.{column}", "sum"), wrong
+    right = f"(SELECT total({amount.format('c')}) FROM {child} c WHERE {reference} = {parent}.id)"
+    return ";".join(triggers) + rule(f"{parent}.{column}", "sum"), (parent, column, right)
 
 
 def random_counters():
-    """Counters equal a recomputation after every pull, through cascades, united rows and new ids."""
+    """After every pull, each counter is right or is listed, through cascades, united rows and new ids."""
     counted = [
         counting("notes", "folder", "folders", "note_count"),
         counting("notes", "folder", "folders", "all_tags", "{}.tag_count"),
@@ -172,7 +165,7 @@ def random_counters():
             CREATE TABLE tags(id INTEGER PRIMARY KEY, name UNIQUE, uses DEFAULT 0 CHECK (uses >= 0));
             CREATE TABLE links(note INT REFERENCES notes ON DELETE CASCADE, tag INT REFERENCES tags ON DELETE CASCADE,
                 PRIMARY KEY (note, tag)); CREATE TABLE mine(n)""" + rule("mine", "local")
-        rules = "".join(rule(table, "renumber") for table in ("folders", "notes", "tags"))
+        rules = "".join(rule(table, "renumber") for table in ("folders", "notes", "tags")) + rule("tags", "identified by (name)")
         clones, written = devices(tables + rules + "".join(script for script, _ in counted), 3), [0] * 3
         for _ in range(int(40 * SCALE)):
             for db in clones * 2:
@@ -192,12 +185,16 @@ def random_counters():
             n = generator.randrange(3)
             db, written[n] = run(clones[n], f"INSERT INTO mine VALUES ({n})"), written[n] + 1
             sync(db, policy=generator.choice(["ours", "theirs"]))
-            assert rows(db, "SELECT * FROM maniac_conflicts WHERE kind = 'counter'") == []
-            conflicts += value(db, "SELECT count(*) FROM maniac_conflicts")
+            listed = rows(db, "SELECT key ->> 'name' FROM maniac_conflicts WHERE kind = 'counter'")
+            conflicts += bool(listed)
             assert rows(db, "SELECT n FROM mine") == [(n,)] * written[n]
-            for _, wrong in counted:
-                assert rows(db, wrong) == [], (wrong, rows(db, wrong), rows(db, "SELECT * FROM maniac_conflicts"))
-    assert conflicts > 0
+            for _, (table, column, right) in counted:
+                assert (column,) in listed or rows(db, f"SELECT * FROM {table} WHERE {column} <> {right}") == [], (column, rows(db, "SELECT * FROM maniac_conflicts"))
+            db.execute("PRAGMA ignore_check_constraints = ON")
+            for _, (table, column, right) in counted[::-1]:
+                db.execute(f"UPDATE {table} SET {column} = CAST({right} AS INT) WHERE {column} <> {right}")
+            sync(run(db, "PRAGMA ignore_check_constraints = OFF"))
+    assert 0 < conflicts < 80 * SCALE, conflicts
 
 
 LOCAL = """CREATE TABLE notes(id INTEGER PRIMARY KEY, text); INSERT INTO notes VALUES (1, 'shared');
@@ -265,7 +262,7 @@ def references():
     query = "SELECT title, name FROM items LEFT JOIN albums ON id = album_id ORDER BY 1"
     for first, second, policy, expected in [
         (add("A", "a"), add("B", "b"), "abort", ["A", "B"]),
-        (add("A", "a"), f"INSERT INTO albums VALUES (2, 'C'); {add('A', 'b')}", "theirs", ["A", "A"]),
+        (add("A", "a"), f"INSERT INTO albums VALUES (2, 'C'); {add('A', 'b')}", "theirs, albums=identified by (name)", ["A", "A"]),
         (reuse, refer, "theirs", ["A", "old"]),
         ("INSERT INTO items VALUES ('a', 0)", refer, "abort", [None, "old"]),
     ]:
@@ -299,7 +296,9 @@ def replaced_counters():
         schema += f"""CREATE TRIGGER on_{event} AFTER {event} ON t BEGIN INSERT OR REPLACE INTO "_counts"
             VALUES ('t', COALESCE((SELECT count FROM "_counts" WHERE "table" = 't'), 0) {sign} 1); END;"""
     check(schema, "INSERT INTO t VALUES (4)", "INSERT INTO t VALUES (5)", "SELECT count FROM _counts", (5,))
-    check(schema, "DELETE FROM t WHERE k = 1", "DELETE FROM t WHERE k < 3", "SELECT count FROM _counts", (1,))
+    check(schema, "DELETE FROM t WHERE k = 1", "DELETE FROM t WHERE k = 2", "SELECT count FROM _counts", (1,))
+    listed = "_counts", "counter"
+    check(schema, "DELETE FROM t WHERE k = 1", "DELETE FROM t WHERE k < 3", "SELECT table_name, kind FROM maniac_conflicts", listed, listed)
 
 
 def own_list_of_migrations():

@@ -36,7 +36,7 @@ CREATE TRIGGER closed AFTER DELETE ON issue BEGIN
 """
 # The triggers of `rebuilt` use SELECT, so a repair does not run them.
 INDEXES = {"own": "", "external": ", content=issue, content_rowid=id", "rebuilt": ", content=issue, content_rowid=id", "bare": ", content=''"}
-COUNTER = "--counter", "project.issues"
+COUNTER = "--rule", "project.issues=sum"
 
 
 def fill(db):
@@ -100,8 +100,7 @@ def preview_and_apply():
             later.append(f"INSERT INTO issue VALUES ({20 + number}, 1, 'later', x'00ff')")
             head = commit(db, later[-1])
             assert "project.issues changed again" in revert(bad, code=3), "the count is as before the mistake, and must not stay so"
-            assert "issues + 1" in revert(bad, *COUNTER)
-            assert "Dry run" in revert(bad, *COUNTER, "--apply", "--dry-run")
+            assert f"issues: {4 + number} -> {5 + number}" in revert(bad, *COUNTER) == revert(bad, *COUNTER, "--apply", "--dry-run")
             assert catch_up() == head
             undo(flag, bad, *COUNTER)
             assert state(db) == replay(*later) and catch_up() == head + 1
@@ -109,6 +108,13 @@ def preview_and_apply():
             undo(flag, commit(db, "DELETE FROM project"))
             assert state(db) == replay(*later)
         assert_equal_to_file()
+        bad = commit(db, "INSERT INTO t VALUES (1, 1)")
+    db.close()
+    shutil.copytree(STORE, f"copy/{STORE}", ignore=lambda folder, names: [name for name in names if pathlib.Path(folder, name).is_socket()])
+    assert "may be a copy" in maniac("revert", f"copy/{STORE}", bad, "--apply", code=1)
+    shutil.copy("app.db", "copy")
+    assert "copy/app.db" in maniac("revert", f"copy/{STORE}", bad, "--apply")
+    assert [value(connect(file), "SELECT count(*) FROM t") for file in ("app.db", "copy/app.db")] == [1, 0]
     assert "first copy" in revert(1, "--apply", "--yes", code=1)
 
 
@@ -143,7 +149,8 @@ def conflicts():
             bad = commit(db, mistake)
             script = revert(bad, "--sql")
             head = [commit(db, sql) for sql in later][-1]
-            assert [row["kind"] for row in maniac_json("revert", "app.db", bad, "--apply", code=3)] == [kind], mistake
+            for flags in [], ["--apply"]:
+                assert [row["kind"] for row in maniac_json("revert", "app.db", bad, *flags, code=3)] == [kind], mistake
             assert len(later) > 1 or "constraint failed" in shell(script), mistake
             assert catch_up() == head, "nothing is half done"
         undo("--apply", bad, "--ignore-foreign-keys")
@@ -179,11 +186,12 @@ def counters_change_once():
     db = create()
     db.execute("INSERT INTO t VALUES (1, 100)")
     with Service():
-        arguments = [str(commit(db, "UPDATE t SET v = v - 10")), "--counter", "t.v", "--apply"]
+        arguments = [str(commit(db, "UPDATE t SET v = v - 10")), "--rule", "t.v=sum", "--apply"]
         commit(db, "UPDATE t SET v = v + 3")
         commands = [subprocess.Popen([MANIAC, "revert", "app.db", *arguments], stdout=subprocess.DEVNULL) for _ in range(2)]
         assert sorted(command.wait() for command in commands) == [0, 3] and value(db, "SELECT v FROM t") == 103
-        revert(*arguments, "--yes")
+        revert(*arguments, "--yes", code=3)
+        revert(*arguments, "--force")
         assert value(db, "SELECT v FROM t") == 113
 
 
@@ -292,6 +300,7 @@ def loaded_extension():
     with Service():
         bad = commit(db, "DELETE FROM t")
         assert "--load" in revert(bad, "--apply", code=1)
+        assert "--load" in revert(bad, code=1) and "aaa" in revert(bad, "--load", "length.so")
         undo("--apply", bad, "--load", "length.so")
         assert value(db, "PRAGMA integrity_check") == "ok"
         assert maniac("sql", "app.db", "--load", "length.so", "SELECT v FROM t ORDER BY v COLLATE by_length").split() == ["v", "b", "cc", "aaa"]

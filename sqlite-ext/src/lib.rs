@@ -17,4 +17,6 @@ mod tables;
 mod vfs;
 
 #[cfg(test)]
+mod stage_tests;
+#[cfg(test)]
 mod tests;

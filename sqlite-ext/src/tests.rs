@@ -16,7 +16,7 @@ const BASE: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VAL
 const ALL: &str = "SELECT * FROM main.t ORDER BY 1";
 const OBSERVER: Observer<'_> = Observer { should_continue: &|| true, report: &|_, _| () };
 
-fn open(folder: &TempDir, store: &str, branch: &str, script: &str) -> (Connection, Branch) {
+pub fn open(folder: &TempDir, store: &str, branch: &str, script: &str) -> (Connection, Branch) {
     load(auto_init);
     let db = Connection::open(format!("file:{}/{store}?vfs=maniac&branch={branch}", folder.path().display())).unwrap();
     db.execute_batch(&format!("PRAGMA synchronous = OFF; {script}")).expect(script);
@@ -30,7 +30,7 @@ fn outcome(db: &Connection, merged: Result<Merged, MergeError>) -> String {
     conflicts.fold(rows(db, ALL), |text, one| format!("{text}; {} {}", one.kind.name(), one.resolution.name()))
 }
 
-fn options(words: &str) -> Options {
+pub fn options(words: &str) -> Options {
     Options::parse(Some(words)).unwrap()
 }
 
@@ -93,30 +93,15 @@ fn pulls_give_the_results_of_merges_and_record_what_they_resolve() {
     }
 }
 
-#[test]
-fn reverts() {
-    for (mistake, later, words, expected) in [
-        ("DELETE FROM t", "INSERT INTO t VALUES (3, 'c')", "abort", "1,a 2,b 3,c"),
-        ("DROP TABLE t", "INSERT INTO k VALUES (1)", "abort", "1,a 2,b"),
-        ("DELETE FROM t", "INSERT INTO t VALUES (1, 'x')", "abort", "1,x; both changed aborted"),
-        ("DELETE FROM t", "INSERT INTO t VALUES (1, 'x')", "ours", "1,x 2,b; both changed omitted"),
-    ] {
-        let folder = TempDir::new().unwrap();
-        let (db, main) = open(&folder, "s", "main", &format!("{BASE}; {mistake}"));
-        let version = main.head().unwrap().version().0 as i64;
-        db.execute_batch(later).unwrap();
-        assert_eq!(outcome(&db, maniac_merge::revert(&db, &main, version, &options(words))), expected, "{mistake}");
-    }
-}
-
 /// Starts a migration, runs `writes` on its source, and passes both to `check`.
-fn migrate(script: &str, writes: &str, check: impl FnOnce(&Connection, Migration<'_>)) {
+fn migrate(script: &str, writes: &str, check: impl FnOnce(&Connection, &Branch)) {
     let folder = TempDir::new().unwrap();
     let (db, main) = open(&folder, "s", "main", BASE);
     let mut migration = Migration::create(&main, "m", script, false, OBSERVER).expect(script);
     migration.prepare().unwrap();
     db.execute_batch(writes).unwrap();
-    check(&db, migration);
+    drop(migration);
+    check(&db, &main);
 }
 
 #[test]
@@ -129,8 +114,8 @@ fn a_migration_equals_its_script_at_the_cutover() {
         "CREATE TABLE n(id INTEGER PRIMARY KEY, b NOT NULL); INSERT INTO n SELECT id, a || id FROM t;
          DROP TABLE t; ALTER TABLE n RENAME TO t",
     ] {
-        migrate(script, writes, |db, mut migration| {
-            migration.cut_over().unwrap();
+        migrate(script, writes, |db, main| {
+            Migration::cut_over(main, "m", OBSERVER).unwrap();
             assert_eq!(rows(db, ALL), rows(&database(&[BASE, writes, script].join(";")), ALL), "{script}");
         });
     }
@@ -147,9 +132,9 @@ fn a_write_can_hold_a_cutover_or_make_it_fail() {
         ),
         ("ALTER TABLE t ADD b", "DROP TABLE c", "has failed, and its source is unchanged: the schema"),
     ] {
-        migrate(script, writes, |db, mut migration| {
+        migrate(script, writes, |db, main| {
             let before = rows(db, ALL);
-            let message = migration.cut_over().unwrap_err().to_string();
+            let message = Migration::cut_over(main, "m", OBSERVER).unwrap_err().to_string();
             assert!(message.contains(expected), "{message}");
             assert_eq!(rows(db, ALL), before);
         });
@@ -159,10 +144,10 @@ fn a_write_can_hold_a_cutover_or_make_it_fail() {
 #[test]
 fn a_rollback_loses_no_write() {
     for (later, lost, expected) in [("UPDATE t SET a = 'x'", 0, "1,x 2,x"), ("UPDATE t SET b = id", 1, "1,a,1 2,b,2")] {
-        migrate("ALTER TABLE t ADD b DEFAULT 1", "", |db, mut migration| {
-            migration.cut_over().unwrap();
+        migrate("ALTER TABLE t ADD b DEFAULT 1", "", |db, main| {
+            Migration::cut_over(main, "m", OBSERVER).unwrap();
             db.execute_batch(later).unwrap();
-            let found = match migration.roll_back() {
+            let found = match Migration::open(main, "m", OBSERVER).unwrap().roll_back() {
                 Err(MigrateError::LostWrites(rows)) => rows.len(),
                 other => other.map(|_| 0).unwrap(),
             };

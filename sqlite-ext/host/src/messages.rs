@@ -16,6 +16,8 @@ pub enum Cause {
     MissingTokenizer,
     /// A foreign key refers to columns that are not a key.
     ForeignKeyMismatch,
+    /// A unique key has the value already.
+    Duplicate,
     /// A view has no trigger for the operation.
     ReadOnlyView,
     /// The schema has a statement of another dialect, which SQLite reports as corruption.
@@ -32,6 +34,7 @@ impl Cause {
                 Cause::MissingFunction
             }
             text if text.starts_with("foreign key mismatch") => Cause::ForeignKeyMismatch,
+            text if text.starts_with("UNIQUE constraint failed") => Cause::Duplicate,
             text if text.starts_with("cannot modify") => Cause::ReadOnlyView,
             text if text.starts_with("malformed database schema") && !text.contains("rootpage") => Cause::UnknownSyntax,
             text if text.contains("tokenizer") => Cause::MissingTokenizer,

@@ -12,8 +12,6 @@ use rusqlite::{Connection, OpenFlags};
 use crate::draft::DraftFile;
 use crate::error::Result;
 
-/// The branches with this prefix belong to migrations and clones, and are read-only for users.
-pub const RESERVED_PREFIX: &str = "maniac/";
 /// The parameter with which the extension itself writes to such a branch.
 pub const INTERNAL: &str = "_maniac_internal";
 const BUSY_TIMEOUT: Duration = Duration::from_secs(30);

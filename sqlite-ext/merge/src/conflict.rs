@@ -89,13 +89,26 @@ pub struct Conflict {
     pub resolution: Resolution,
     /// An explanation, if the kind is not enough.
     pub reason: Option<String>,
+    /// Merge rules that would resolve the conflict, each as `target=rule`. They are only advice.
+    pub rules: Vec<String>,
 }
 
 impl Conflict {
     /// Returns an unresolved conflict without values.
     pub fn new(kind: Kind, table: &str, key: String, reason: Option<String>) -> Conflict {
         let (table, resolution) = (table.to_owned(), Resolution::Aborted);
-        Conflict { table, op: None, kind, key, old: None, new: None, current: None, resolution, reason }
+        Conflict {
+            table,
+            op: None,
+            kind,
+            key,
+            old: None,
+            new: None,
+            current: None,
+            resolution,
+            reason,
+            rules: Vec::new(),
+        }
     }
 
     /// Returns a conflict about a schema object, which `policy` decides.
@@ -109,8 +122,26 @@ impl Conflict {
         Conflict::new(Kind::Broken, "sqlite_schema", object_key(kind, name), Some(reason))
     }
 
+    /// Returns a conflict about a repair as a whole, which no policy resolves.
+    pub(crate) fn of_repair(reason: String) -> Conflict {
+        Conflict::new(Kind::Both, "sqlite_schema", object_key("database", "main"), Some(reason))
+    }
+
     pub(crate) fn of_virtual_table(table: &str, reason: &str) -> Conflict {
         Conflict { kind: Kind::VirtualTable, table: table.to_owned(), ..Conflict::broken("table", table, reason) }
+    }
+
+    /// Rewords the reason for an undo, which has no branches.
+    pub(crate) fn name_sides_of_undo(&mut self) {
+        const PHRASES: [(&str, &str); 5] = [
+            ("on this branch", "by a later version"),
+            ("on the other", "by the undo"),
+            ("on both branches", "by the undo and by a later version"),
+            ("both branches", "the undo and a later version"),
+            (" on one branch", ""),
+        ];
+        self.reason =
+            self.reason.take().map(|reason| PHRASES.iter().fold(reason, |text, (old, new)| text.replace(old, new)));
     }
 
     pub(crate) fn is_unresolved(&self) -> bool {
@@ -125,7 +156,12 @@ impl Conflict {
 
     pub(crate) fn of_change(kind: Kind, change: TableRow, current: Option<String>) -> Conflict {
         let TableRow { table, op, key, old, new, .. } = change;
-        Conflict { table, op: Some(op), kind, key, old, new, current, resolution: Resolution::Aborted, reason: None }
+        Conflict { op: Some(op), old, new, current, ..Conflict::new(kind, &table, key, None) }
+    }
+
+    pub(crate) fn advising(mut self, target: &str, rule: &impl std::fmt::Display) -> Conflict {
+        self.rules.push(format!("{target}={rule}"));
+        self
     }
 }
 

@@ -5,7 +5,7 @@ use maniac_sqlite_host::{Atomic, Vfs};
 use rusqlite::{Connection, OptionalExtension};
 
 use crate::error::{MergeError, Result};
-use crate::rules::{RULES_TABLE, Rule, referenced_id};
+use crate::rules::{RULES_TABLE, Rule, referenced_id, splits};
 
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS main.maniac_merge_rules(table_name TEXT COLLATE NOCASE, \
      column_name TEXT COLLATE NOCASE, kind TEXT, rule TEXT NOT NULL, PRIMARY KEY (table_name, column_name, kind)) \
@@ -41,10 +41,9 @@ pub fn declare_rule(db: &Connection, vfs: &dyn Vfs, target: &str, rule: Option<&
     Ok(changed)
 }
 
-/// Splits a target into its table and its column. Both names may contain dots.
+/// Splits a target into its table and its column.
 fn resolve<'t>(db: &Connection, target: &'t str) -> Result<Option<(Table, &'t str)>> {
-    let splits = target.rmatch_indices('.').map(|(at, _)| (&target[..at], &target[at + 1..]));
-    for (table, column) in std::iter::once((target, "")).chain(splits) {
+    for (table, column) in splits(target) {
         if let Some(table) = definition(db, table)? {
             return Ok(Some((table, column)));
         }

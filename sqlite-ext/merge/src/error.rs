@@ -55,8 +55,8 @@ pub enum MergeError {
     /// A merge needs the caller to confirm or deny that a column was renamed.
     #[error(
         "nothing changed, because the rows suggest but do not prove that a branch renamed {table}.{from} to {to}. \
-         If it did, give '{{\"{table}.{from}\": \"{to}\"}}' and the table's other renames as the third argument of \
-         maniac_merge. If it did not, give '{{\"{table}.{name}\": \"{name}\"}}'"
+         If it did, give '{{\"{table}.{from}\": \"{to}\"}}' and the table's other renames in the argument renames \
+         (--rename {table}.{from}={to}). If it did not, give '{{\"{table}.{name}\": \"{name}\"}}'"
     )]
     AmbiguousRename { table: String, from: String, to: String, name: String },
 }

@@ -12,6 +12,7 @@
 
 mod apply;
 mod bookkeeping;
+mod check;
 mod conflict;
 mod counters;
 mod declare;
@@ -33,6 +34,7 @@ mod review;
 mod rules;
 mod schema_cache;
 mod search;
+mod sides;
 mod spool;
 mod sync_check;
 mod virtual_base;
@@ -48,7 +50,6 @@ pub use outcome::{Applied, Merged};
 pub use planner::Renumbered;
 pub use pull::{pull, push, sync};
 pub use repair::file::writable_file;
-pub use repair::preview::Preview;
 pub use repair::request::{Repair, revert};
 pub use rules::{Rule, Rules};
 pub use sync_check::{SyncWarning, sync_check};

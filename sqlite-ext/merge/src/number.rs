@@ -40,14 +40,6 @@ impl Number {
             Number::Real(value) => value,
         }
     }
-
-    /// Returns true if the numbers differ by no more than the rounding of a sum in another order.
-    pub fn is_close(self, other: Number) -> bool {
-        match (self, other) {
-            (Number::Integer(one), Number::Integer(other)) => one == other,
-            _ => (self - other).real().abs() <= 1e-12 * self.real().abs().max(1.0),
-        }
-    }
 }
 
 impl Add for Number {

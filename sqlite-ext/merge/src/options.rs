@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
 use crate::planner::{Rename, Scope};
+use crate::rules::Rule;
 
 /// The tables in which a row gets a new id if both sides have inserted a row under one id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,8 +26,12 @@ pub struct Options {
     /// True to report the result without changing anything.
     pub is_dry_run: bool,
     pub(crate) renames: Vec<Rename>,
+    /// The rules for this call alone, with their targets.
+    pub(crate) rules: Vec<(String, Rule)>,
     /// True if a revert may undo a version that stands for several transactions.
     pub(crate) allows_several: bool,
+    /// See [`Scope::is_forced`].
+    pub(crate) is_forced: bool,
     /// True if the source may have some of our own changes, as after a restore.
     pub(crate) may_repeat: bool,
     /// True if a pull merges different schemas, as a merge of branches does.
@@ -36,14 +41,24 @@ pub struct Options {
 }
 
 impl Options {
-    /// Parses `on_conflict`, a list of words such as 'theirs, dry run'.
+    /// Parses `on_conflict`, a list of words such as 'theirs, dry run, notes.views=sum'.
     ///
     /// # Errors
-    /// `BadArgument` for an unknown word, or for several policies.
+    /// `BadArgument` for an unknown word or rule, or for several policies.
     pub fn parse(text: Option<&str>) -> Result<Options> {
         let (mut policies, mut is_dry_run, mut renumbers) = (Vec::new(), false, Renumbers::Declared);
-        let (mut allows_several, mut merges_schemas) = (false, false);
-        for word in text.into_iter().flat_map(|text| text.split(',')) {
+        let (mut allows_several, mut merges_schemas, mut is_forced) = (false, false, false);
+        let mut rules = Vec::new();
+        for word in text.into_iter().flat_map(words) {
+            if let Some((target, rule)) = word.split_once('=') {
+                match Rule::parse(rule).map_err(MergeError::BadArgument)? {
+                    Rule::Local => {
+                        return Err(MergeError::BadArgument("declare 'local' with maniac_merge_rule".into()));
+                    }
+                    rule => rules.push((target.trim().to_owned(), rule)),
+                }
+                continue;
+            }
             match word.trim().to_ascii_lowercase().as_str() {
                 "abort" => policies.push(Policy::Abort),
                 "theirs" => policies.push(Policy::Theirs),
@@ -51,11 +66,12 @@ impl Options {
                 "renumber" => renumbers = Renumbers::All,
                 "dry run" => is_dry_run = true,
                 "merge schemas" => merges_schemas = true,
+                "force" => is_forced = true,
                 "several" => allows_several = true,
                 other => {
                     return Err(MergeError::BadArgument(format!(
-                        "on_conflict must be 'abort', 'ours' or 'theirs', not '{other}'; it can also list 'renumber' \
-                         and 'dry run', with commas"
+                        "on_conflict must be 'abort', 'ours' or 'theirs', not '{other}'; it can also list 'renumber', \
+                         'dry run' and rules such as 'notes.views=sum', with commas"
                     )));
                 }
             }
@@ -70,7 +86,9 @@ impl Options {
             renumbers,
             is_dry_run,
             renames: Vec::new(),
+            rules,
             allows_several,
+            is_forced,
             may_repeat: false,
             merges_schemas,
             scope: None,
@@ -89,4 +107,17 @@ impl Options {
         })?;
         Ok(Options { renames: renames.into_iter().map(|(from, to)| Rename { from, to }).collect(), ..self })
     }
+}
+
+/// Splits a list at the commas that are outside quotes and parentheses.
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    let mut closing = None;
+    text.split(move |letter| {
+        closing = match (closing, letter) {
+            (None, '(') => Some(')'),
+            (None, '\'' | '"') => Some(letter),
+            _ => closing.filter(|end| *end != letter),
+        };
+        closing.is_none() && letter == ','
+    })
 }

@@ -1,6 +1,7 @@
 //! The results of changesets and merges, and the advice for their conflicts.
 
 use maniac_base::Version;
+use maniac_sqlite_host::Cause;
 
 use crate::conflict::{Conflict, Kind};
 use crate::error::{MergeError, Result};
@@ -24,6 +25,11 @@ pub struct Applied {
 }
 
 impl Applied {
+    pub(crate) fn refuse_empty_undo(&mut self) {
+        self.conflicts.insert(0, Conflict::of_repair("the undo would restore nothing".into()));
+        self.rolled_back = true;
+    }
+
     /// Returns the number of changed rows.
     ///
     /// # Errors
@@ -46,7 +52,8 @@ pub struct Merged {
     /// The changed rows and the conflicts.
     pub applied: Applied,
     /// If the merge was rolled back, the values of `on_conflict` with which it would succeed.
-    pub viable_policies: Vec<&'static str>,
+    /// A repair tries none.
+    pub viable_policies: Option<Vec<&'static str>>,
     /// The version of the newest merge base.
     pub ancestor: Version,
     /// The version that was merged.
@@ -61,9 +68,24 @@ impl Merged {
     /// # Errors
     /// `Conflicts` if the merge was rolled back.
     pub fn outcome(&self) -> Result<Option<u64>> {
-        let mut advice = advice(&self.applied.conflicts, &self.viable_policies);
-        let mut of_rows = self.applied.conflicts.iter().filter(|conflict| conflict.kind == Kind::Both);
+        let mut advice = match &self.viable_policies {
+            Some(policies) => advice(&self.applied.conflicts, policies),
+            None => "give rules or a policy in on_conflict, or select a table or a key".to_owned(),
+        };
+        let mut of_rows = self
+            .applied
+            .conflicts
+            .iter()
+            .filter(|conflict| conflict.kind == Kind::Both || self.viable_policies.is_none());
         advice.extend(of_rows.find_map(|conflict| Some(format!("; {}", conflict.reason.as_ref()?))));
+        let is_unique = |conflict: &Conflict| {
+            conflict.reason.as_ref().is_some_and(|reason| Cause::of(reason) == Some(Cause::Duplicate))
+        };
+        if self.applied.conflicts.iter().any(is_unique) {
+            advice += "; a row that loses its unique key leaves with its children, unless its table has the rule 'identified by'";
+        }
+        let rule = self.applied.conflicts.iter().find_map(|conflict| conflict.rules.first());
+        advice.extend(rule.map(|rule| format!("; consider the rule {rule}")));
         let rows = self.applied.outcome(&advice)?;
         Ok((!self.is_fast_forward).then_some(rows))
     }
@@ -79,7 +101,9 @@ fn advice(conflicts: &[Conflict], viable_policies: &[&str]) -> String {
         return reason.to_owned();
     }
     let mut constraints = conflicts.iter().filter(|conflict| conflict.kind == Kind::Constraint);
-    if let Some(reason) = constraints.find_map(|conflict| conflict.reason.as_deref()) {
+    if let Some(reason) =
+        constraints.find_map(|conflict| conflict.reason.as_deref()).filter(|_| viable_policies.is_empty())
+    {
         return reason.to_owned();
     }
     if reason(Kind::ForeignKey).is_some() && viable_policies.is_empty() {
@@ -92,7 +116,7 @@ fn advice(conflicts: &[Conflict], viable_policies: &[&str]) -> String {
         [one] => format!("on_conflict {one} resolves {which}, or change the schema of one branch first"),
         _ => format!("on_conflict {} resolves {which}", named.join(" or ")),
     };
-    match reason(Kind::Broken).or(reason(Kind::Schema)) {
+    match reason(Kind::Broken).or(reason(Kind::Schema)).or(reason(Kind::Counter)) {
         Some(reason) => format!("{reason}; {resolves}"),
         None => resolves,
     }

@@ -10,12 +10,13 @@ use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 use crate::error::{MergeError, Result};
 use crate::identity::reuse::record_reused_ids;
 use crate::local_rows::{LocalRows, divergence};
-use crate::merge::{Source, merge_rows};
+use crate::merge::merge_rows;
 use crate::options::{Options, Renumbers};
 use crate::outcome::Merged;
 use crate::release::milestones;
 use crate::rules::{Rules, bad_rule};
 use crate::schema_cache::schema_of;
+use crate::sides::Source;
 
 /// A sync pulls this often before it gives up, if other clones keep pushing first.
 const MAX_ATTEMPTS: usize = 5;

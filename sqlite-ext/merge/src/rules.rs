@@ -4,9 +4,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use maniac_base::Value;
 use maniac_diff::{list_table, match_tables};
 use maniac_history::{HistoryError, Pieces};
-use maniac_sqlite_format::{Affinity, Generated, Schema, Table, TableKind, TokenKind, tokens};
+use maniac_sqlite_format::{
+    Affinity, Encoding, Generated, ModuleCall, Schema, SchemaRow, Table, TableKind, Token, TokenKind, tokens,
+};
 use maniac_sqlite_host::{ForeignKey, ReferentialAction};
 use maniac_store::Snapshot;
 use rusqlite::Connection;
@@ -36,6 +39,14 @@ pub enum Rule {
     Renumber,
     /// The column holds ids of this table, although the schema has no such foreign key.
     References(String),
+    /// The value of this side wins.
+    Prefer(Policy),
+    /// Two rows with equal values in a unique key of these lower-case columns are one row.
+    IdentifiedBy(Vec<String>),
+    /// The application copies the target's key into a column of this virtual table, or its rowid.
+    IndexedBy(String, Option<String>),
+    /// A row that lacks the column gets this SQL literal.
+    Default(String),
 }
 
 impl Rule {
@@ -51,8 +62,32 @@ impl Rule {
             [newest, by, column] if newest.is("newest") && by.is("by") && column.can_be_name() => {
                 Ok(Rule::NewestBy(column.unquoted()))
             }
+            [word] if word.is("ours") => Ok(Rule::Prefer(Policy::Ours)),
+            [word] if word.is("theirs") => Ok(Rule::Prefer(Policy::Theirs)),
+            [word, by, open, names @ .., close]
+                if word.is("identified")
+                    && by.is("by")
+                    && open.is_sign("(")
+                    && close.is_sign(")")
+                    && !names.is_empty() =>
+            {
+                let names = names.iter().filter(|name| !name.is_sign(","));
+                Ok(Rule::IdentifiedBy(names.map(|name| name.unquoted().to_ascii_lowercase()).collect()))
+            }
+            [word, by, index] if word.is("indexed") && by.is("by") => Ok(Rule::IndexedBy(index.unquoted(), None)),
+            [word, by, index, dot, column] if word.is("indexed") && by.is("by") && dot.is_sign(".") => {
+                Ok(Rule::IndexedBy(index.unquoted(), Some(column.unquoted())))
+            }
+            [word, value @ ..]
+                if word.is("default")
+                    && matches!(value, [_] | [Token { text: "-", .. }, _])
+                    && literal(&text[word.end()..]).is_some() =>
+            {
+                Ok(Rule::Default(text[word.end()..].trim().to_owned()))
+            }
             _ => Err(format!(
-                "'{text}' is none of 'sum', 'max', 'min', 'newest by COLUMN', 'references TABLE', 'local' and 'renumber'"
+                "'{text}' is none of 'sum', 'max', 'min', 'ours', 'theirs', 'newest by COLUMN', 'default LITERAL', \
+                 'references TABLE', 'identified by (COLUMNS)', 'indexed by INDEX', 'local' and 'renumber'"
             )),
         }
     }
@@ -61,38 +96,61 @@ impl Rule {
     pub(crate) fn check(&self, table: &Table, column: &str) -> std::result::Result<(), String> {
         let find = |name: &str| match table.columns.iter().position(|known| known.name.eq_ignore_ascii_case(name)) {
             None => Err(format!("{} has no column {name}", table.name)),
-            Some(n) if table.key_position(n) != 0 && !matches!(self, Rule::References(_)) => {
+            Some(n) if table.key_position(n) != 0 && matches!(&*self.kind(), VALUES | DEFAULT) => {
                 Err(format!("{name} is part of the primary key"))
             }
-            Some(n) if table.columns[n].generated != Generated::No => Err(format!("{name} is a generated column")),
+            Some(n) if table.columns[n].generated != Generated::No && self.kind() != IDENTITY => {
+                Err(format!("{name} is a generated column"))
+            }
             Some(n) => Ok(&table.columns[n]),
         };
         match (self, (!column.is_empty()).then(|| find(column)).transpose()?) {
             _ if table.name == RULES_TABLE || table.name.starts_with("sqlite_") => Err("the table is internal".into()),
-            (Rule::Sum | Rule::Max | Rule::Min | Rule::References(_), None) => {
+            (Rule::Sum | Rule::Max | Rule::Min | Rule::References(_) | Rule::Default(_), None) => {
                 Err(format!("'{self}' needs a column, as table.column"))
             }
-            (Rule::Local | Rule::Renumber, Some(_)) => Err(format!("'{self}' is a rule for a whole table")),
+            (Rule::Local | Rule::Renumber | Rule::IdentifiedBy(_), Some(_)) => {
+                Err(format!("'{self}' is a rule for a whole table"))
+            }
             (Rule::Sum, Some(found)) if found.affinity == Affinity::Text => Err(format!("{column} holds text")),
             (Rule::Renumber, _) if table.rowid_alias.is_none() && !table.key.is_empty() => {
                 Err("its key is not an INTEGER PRIMARY KEY".into())
             }
             (Rule::NewestBy(time), _) => find(time).map(drop),
+            (Rule::IdentifiedBy(names), _) => names.iter().try_for_each(|name| find(name).map(drop)),
             _ => Ok(()),
         }
     }
 
     /// Returns what the rule decides. A column or a table has at most one rule of each kind.
-    pub fn kind(&self) -> &'static str {
-        match self {
+    pub fn kind(&self) -> String {
+        String::from(match self {
             Rule::Local => "rows",
             Rule::Renumber | Rule::References(_) => "ids",
-            Rule::Sum | Rule::Max | Rule::Min | Rule::NewestBy(_) => VALUES,
-        }
+            Rule::Sum | Rule::Max | Rule::Min | Rule::NewestBy(_) | Rule::Prefer(_) => VALUES,
+            Rule::IdentifiedBy(_) => IDENTITY,
+            Rule::IndexedBy(index, _) => return format!("index {}", index.to_ascii_lowercase()),
+            Rule::Default(_) => DEFAULT,
+        })
     }
 }
 
 const VALUES: &str = "values";
+const IDENTITY: &str = "identity";
+const DEFAULT: &str = "default";
+
+/// Evaluates a literal as the default of a column is evaluated.
+fn literal(sql: &str) -> Option<Value<'static>> {
+    let (name, sql) = ("t".to_owned(), Some(format!("CREATE TABLE t(c DEFAULT {sql})")));
+    let row = SchemaRow { rowid: 0, kind: "table".into(), table_name: name.clone(), name, root: 0, sql };
+    let column = Table::from_row(&row, TableKind::Ordinary, Encoding::default()).ok()?.columns.pop()?;
+    column.default.is_some().then(|| column.default_value())
+}
+
+/// Returns the ways to split a target into a table and a column. Both names may contain dots.
+pub fn splits(target: &str) -> impl Iterator<Item = (&str, &str)> {
+    std::iter::once((target, "")).chain(target.rmatch_indices('.').map(|(at, _)| (&target[..at], &target[at + 1..])))
+}
 
 impl fmt::Display for Rule {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -101,6 +159,13 @@ impl fmt::Display for Rule {
             Rule::Max => out.write_str("max"),
             Rule::Min => out.write_str("min"),
             Rule::Local => out.write_str("local"),
+            Rule::Prefer(side) => out.write_str(if *side == Policy::Ours { "ours" } else { "theirs" }),
+            Rule::IdentifiedBy(names) => {
+                write!(out, "identified by ({})", Vec::from_iter(names.iter().map(|name| spelled(name))).join(", "))
+            }
+            Rule::IndexedBy(index, None) => write!(out, "indexed by {}", spelled(index)),
+            Rule::IndexedBy(index, Some(column)) => write!(out, "indexed by {}.{}", spelled(index), spelled(column)),
+            Rule::Default(value) => write!(out, "default {value}"),
             Rule::Renumber => out.write_str("renumber"),
             Rule::NewestBy(column) => write!(out, "newest by {}", spelled(column)),
             Rule::References(table) => write!(out, "references {}", spelled(table)),
@@ -125,7 +190,7 @@ pub fn referenced_id<'t>(name: &str, table: Option<&'t Table>) -> std::result::R
 /// The rules of a database, by table, column and kind. Names are in lower case, and the column is
 /// empty in a rule for a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rules(BTreeMap<(String, String, &'static str), Rule>);
+pub struct Rules(BTreeMap<(String, String, String), Rule>);
 
 impl Rules {
     /// Reads the rules that a snapshot declares.
@@ -183,14 +248,54 @@ impl Rules {
         Ok(Rules(entries.collect()))
     }
 
+    /// Adds the rules of one call, which replace declared ones. Each must fit one of the sides.
+    pub(crate) fn with(mut self, given: &[(String, Rule)], sides: [&Snapshot; 2]) -> Result<Rules> {
+        for (target, rule) in given {
+            let fit = |schema: &Schema| {
+                let found = splits(target).find(|(table, _)| schema.table(table).is_some());
+                let (table, column) = found.ok_or("there is no such table")?;
+                self.mismatch(schema, table, column, rule).map_or(Ok((table, column)), Err)
+            };
+            let (table, column) = fit(&*schema_of(sides[1])?).or(fit(&*schema_of(sides[0])?)).map_err(|reason| {
+                MergeError::BadArgument(format!("the rule {target}={rule} does not fit: {reason}"))
+            })?;
+            self.0.insert((table.to_ascii_lowercase(), column.to_ascii_lowercase(), rule.kind()), rule.clone());
+        }
+        Ok(self)
+    }
+
+    /// Removes the rules 'local', because a repair stays within one database.
+    pub(crate) fn without_local(mut self) -> Rules {
+        self.0.retain(|_, rule| *rule != Rule::Local);
+        self
+    }
+
+    /// Returns the columns of the table's rule 'identified by'.
+    pub(crate) fn identity(&self, table: &str) -> Option<&[String]> {
+        if let Rule::IdentifiedBy(columns) = self.get(table, "", IDENTITY)? { Some(columns) } else { None }
+    }
+
+    /// Returns the value of the column's rule 'default'.
+    pub(crate) fn default_of(&self, table: &str, column: &str) -> Option<Value<'static>> {
+        if let Rule::Default(value) = self.get(table, column, DEFAULT)? { literal(value) } else { None }
+    }
+
+    /// Returns the table, its key and the column of the index, if a rule 'indexed by' names the index.
+    pub(crate) fn indexed_by(&self, index: &str) -> Option<(&str, &str, Option<&str>)> {
+        self.iter().find_map(|(table, key, rule)| match rule {
+            Rule::IndexedBy(name, column) if name.eq_ignore_ascii_case(index) => Some((table, key, column.as_deref())),
+            _ => None,
+        })
+    }
+
     /// Returns true if the table has the rule 'renumber'.
     pub fn renumbers(&self, table: &str) -> bool {
-        self.get(table, "", Rule::Renumber.kind()).is_some()
+        self.get(table, "", &Rule::Renumber.kind()).is_some()
     }
 
     /// Returns true if the table has the rule 'local'.
     pub fn is_local(&self, table: &str) -> bool {
-        self.get(table, "", Rule::Local.kind()).is_some()
+        self.get(table, "", &Rule::Local.kind()).is_some()
     }
 
     /// Returns the rule for the values of a column: its own, or else that of its table.
@@ -226,25 +331,34 @@ impl Rules {
 
     /// Returns the rules that do not fit a schema, as [`Rules::iter`] does, each with the reason.
     pub fn mismatches(&self, schema: &Schema) -> impl Iterator<Item = ((&str, &str, &Rule), String)> {
-        self.iter().filter_map(|entry @ (table, column, rule)| {
-            let reason = match schema.table(table) {
-                None => Some(format!("there is no table {table}")),
-                Some(found) if found.kind != TableKind::Ordinary => Some(format!("{table} is not an ordinary table")),
-                Some(_) if *rule == Rule::Local => {
-                    let mut shared = schema.tables.iter().filter(|other| !self.is_local(&other.name));
-                    let user = shared.find(|other| depends_on(other, table));
-                    user.map(|user| format!("{} is not local, but refers to its rows", user.name))
+        self.iter()
+            .filter_map(|entry @ (table, column, rule)| Some((entry, self.mismatch(schema, table, column, rule)?)))
+    }
+
+    fn mismatch(&self, schema: &Schema, table: &str, column: &str, rule: &Rule) -> Option<String> {
+        match schema.table(table) {
+            None => Some(format!("there is no table {table}")),
+            Some(found) if found.kind != TableKind::Ordinary => Some(format!("{table} is not an ordinary table")),
+            Some(_) if *rule == Rule::Local => {
+                let mut shared = schema.tables.iter().filter(|other| !self.is_local(&other.name));
+                let user = shared.find(|other| depends_on(other, table));
+                user.map(|user| format!("{} is not local, but refers to its rows", user.name))
+            }
+            Some(found) => rule.check(found, column).err().or_else(|| match rule {
+                Rule::References(parent) if self.is_local(parent) && !self.is_local(table) => {
+                    Some(format!("{parent} is local"))
                 }
-                Some(found) => rule.check(found, column).err().or_else(|| match rule {
-                    Rule::References(parent) if self.is_local(parent) && !self.is_local(table) => {
-                        Some(format!("{parent} is local"))
-                    }
-                    Rule::References(parent) => referenced_id(parent, schema.table(parent).map(AsRef::as_ref)).err(),
-                    _ => None,
-                }),
-            };
-            Some((entry, reason?))
-        })
+                Rule::References(parent) => referenced_id(parent, schema.table(parent).map(AsRef::as_ref)).err(),
+                Rule::IndexedBy(index, column) => {
+                    let call = schema.table(index).and_then(|index| ModuleCall::parse(&index.sql));
+                    let Some(call) = call else { return Some(format!("there is no virtual table {index}")) };
+                    let is_missing =
+                        |name: &&String| !call.arguments.iter().any(|known| known.name.eq_ignore_ascii_case(name));
+                    column.as_ref().filter(is_missing).map(|column| format!("{index} has no column {column}"))
+                }
+                _ => None,
+            }),
+        }
     }
 
     /// Returns each rule with its table and its column.
@@ -252,8 +366,8 @@ impl Rules {
         self.0.iter().map(|((table, column, _), rule)| (table.as_str(), column.as_str(), rule))
     }
 
-    fn get(&self, table: &str, column: &str, kind: &'static str) -> Option<&Rule> {
-        self.0.get(&(table.to_ascii_lowercase(), column.to_ascii_lowercase(), kind))
+    fn get(&self, table: &str, column: &str, kind: &str) -> Option<&Rule> {
+        self.0.get(&(table.to_ascii_lowercase(), column.to_ascii_lowercase(), kind.to_owned()))
     }
 }
 

@@ -41,7 +41,10 @@ fn advice_names_only_policies_that_work() {
     ] {
         let conflicts = vec![Conflict::new(kind, "t", "{}".into(), reason.map(str::to_owned))];
         let applied = Applied { conflicts, rolled_back: true, ..Applied::default() };
-        let message = Merged { applied, viable_policies, ..Merged::default() }.outcome().unwrap_err().to_string();
+        let message = Merged { applied, viable_policies: Some(viable_policies), ..Merged::default() }
+            .outcome()
+            .unwrap_err()
+            .to_string();
         assert!(message.contains(&format!("shows it, {expected}")), "{message}");
     }
 }

@@ -61,6 +61,6 @@ impl ChangeFinder {
 }
 
 /// Returns the definitions of the application's objects, which VACUUM and ANALYZE do not change.
-fn objects_of(schema: &Schema) -> BTreeSet<String> {
+pub fn objects_of(schema: &Schema) -> BTreeSet<String> {
     schema.rows.iter().filter(|row| !row.name.starts_with("sqlite_")).filter_map(|row| row.sql.clone()).collect()
 }

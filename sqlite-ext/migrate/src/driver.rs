@@ -4,15 +4,16 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version};
 use maniac_connection::BranchWriter;
-use maniac_history::migration::{Record, State, find_branch};
+use maniac_history::migration::{Record, Role, State, find_branch};
 use maniac_history::schema_of;
 use maniac_sqlite_host::private_connection::{in_memory, to_branch, to_snapshot};
 use maniac_sqlite_host::{Atomic, Branch, Vfs};
-use maniac_store::{Snapshot, Task, TaskLock, VersionRef};
+use maniac_store::{MergedBranch, Snapshot, Task, TaskLock, VersionRef};
 use rusqlite::Connection;
 
 use crate::changes::ChangeFinder;
 use crate::clock::StoppedClock;
+use crate::effect::{Effect, effect};
 use crate::error::{MigrateError, Result};
 use crate::plan::Plan;
 use crate::record::save;
@@ -57,21 +58,23 @@ struct Session {
 }
 
 impl<'o> Migration<'o> {
-    /// Opens a migration of the store that has `branch`.
+    /// Opens a migration of `branch`.
     ///
     /// # Errors
     /// `NotFound`, or `Host` if the store cannot be read.
     pub fn open(branch: &Branch, name: &str, observer: Observer<'o>) -> Result<Migration<'o>> {
         let _lock = TaskLock::wait(branch.store.log(), Task::Migrate, observer.should_continue)?;
-        let record = Record::read(&branch.store, name)?.ok_or_else(|| MigrateError::NotFound { name: name.into() })?;
+        let record = Record::read(&branch.store, branch.id, name)?
+            .ok_or_else(|| MigrateError::NotFound { name: name.into() })?;
         Ok(Migration { record, vfs: branch.vfs, observer, _lock })
     }
 
-    /// Creates a migration, or opens the one that has this name and script and has not failed.
+    /// Creates a migration, or opens the one that has this name and script, unless it has failed
+    /// or was undone. A completed one may have reached the branch by a fork or a merge.
     /// `foreign_keys` says whether they are enforced at the beginning of the script.
     ///
     /// # Errors
-    /// `Exists`, `BadScript`, `Refused`, or `Host` if a statement does not compile.
+    /// `Exists`, `EffectUnknown`, `BadScript`, `Refused`, or `Host` for an invalid statement.
     pub fn create(
         branch: &Branch,
         name: &str,
@@ -79,23 +82,35 @@ impl<'o> Migration<'o> {
         foreign_keys: bool,
         observer: Observer<'o>,
     ) -> Result<Migration<'o>> {
-        let (store, source) = (&branch.store, &branch.head()?);
-        if let Some(file) = store.followed_file().path()?.filter(|_| source.branch() == BranchId::MAIN) {
+        let store = &branch.store;
+        if let Some(file) = store.followed_file().path()?.filter(|_| branch.id == BranchId::MAIN) {
             return Err(maniac_connection::ConnectionError::Followed { file }.into());
         }
         let _lock = TaskLock::wait(store.log(), Task::Migrate, observer.should_continue)?;
-        if let Some(record) = Record::read(store, name)?.filter(|record| record.state != State::Failed) {
+        let source = &branch.head()?;
+        if let Some(record) = latest(source, name)?.filter(|record| record.state != State::Failed)
+            && !is_undone(&record, source, observer)?
+        {
             let is_same_setting = record.foreign_keys == foreign_keys || record.state == State::Completed;
-            if (record.source, record.script.as_str()) != (source.branch(), script) || !is_same_setting {
+            if record.script != script || !is_same_setting {
                 return Err(MigrateError::Exists { name: name.into() });
             }
             return Ok(Migration { record, vfs: branch.vfs, observer, _lock });
         }
+        let is_scoped = match Record::read(store, branch.id, name)? {
+            Some(replaced) => replaced.is_scoped,
+            // An older release may have given the short names to a migration of another branch.
+            None => {
+                let short = find_branch(store, &Role::State.branch(None, name))?;
+                short.and_then(|state| state.parent).unwrap_or(BranchId::MAIN) != branch.id
+            }
+        };
         let (name, script, state) = (name.to_owned(), script.to_owned(), State::Created);
         let mut record = Record {
             store: store.clone(),
             name,
             source: source.branch(),
+            is_scoped,
             script,
             state,
             percent: 0,
@@ -107,7 +122,7 @@ impl<'o> Migration<'o> {
         record.warnings = plan(&record, source)?.admit(&to_snapshot(source)?)?;
         let migration = Migration { record, vfs: branch.vfs, observer, _lock };
         migration.remove()?;
-        migration.fork(&Record::state_branch(&migration.record.name), None)?;
+        migration.fork(&migration.record.branch(Role::State), None)?;
         save(&migration.record)?;
         Ok(migration)
     }
@@ -131,12 +146,19 @@ impl<'o> Migration<'o> {
     /// Returns the version of the switch. Writers wait only for the last round and the switch.
     ///
     /// # Errors
-    /// Fails as [`Migration::prepare`] does, or with `Host` if the source stays locked.
-    pub fn cut_over(&mut self) -> Result<Version> {
-        if let Some(version) = self.record.cutover_version()?.filter(|_| self.record.state == State::Completed) {
-            return Ok(version);
+    /// Fails as [`Migration::prepare`] does, or with `Host` if the source stays locked. A repeated
+    /// call can fail with `Undone` or `EffectUnknown`.
+    pub fn cut_over(branch: &Branch, name: &str, observer: Observer<'o>) -> Result<Version> {
+        let _lock = TaskLock::wait(branch.store.log(), Task::Migrate, observer.should_continue)?;
+        let head = branch.head()?;
+        let record = latest(&head, name)?.ok_or_else(|| MigrateError::NotFound { name: name.into() })?;
+        let mut migration = Migration { record, vfs: branch.vfs, observer, _lock };
+        if migration.record.state == State::Completed {
+            let is_undone = is_undone(&migration.record, &head, observer)?;
+            let version = head.merge_of(&migration.migrated()?).filter(|_| !is_undone);
+            return version.ok_or_else(|| MigrateError::Undone { name: name.into() });
         }
-        self.recording_errors(|migration| {
+        migration.recording_errors(|migration| {
             let mut session = migration.catch_up()?;
             migration.set_state(State::Cutover)?;
             let writer = migration.lock_source()?;
@@ -152,7 +174,7 @@ impl<'o> Migration<'o> {
     /// # Errors
     /// `LostWrites` or `SchemaChanged` if the cutover cannot be undone. Nothing changes then.
     pub fn roll_back(self) -> Result<Version> {
-        let undo = self.record.head_of(&Record::undo_branch(&self.record.name))?;
+        let undo = self.record.head_of(&self.record.branch(Role::Undo))?;
         let is_undone = undo
             .map(|undo| self.record.source_head().map(|head| head.merge_of(&undo)))
             .transpose()?
@@ -162,7 +184,7 @@ impl<'o> Migration<'o> {
             && !is_undone
             && let Err(error) = self.undo()
         {
-            self.drop_branch(&Record::undo_branch(&self.record.name))?;
+            self.drop_branch(&self.record.branch(Role::Undo))?;
             return Err(error);
         }
         self.remove()?;
@@ -176,10 +198,9 @@ impl<'o> Migration<'o> {
     pub fn remove(&self) -> Result<()> {
         // Without its state, nothing refers to the rest, which the next migration of this name
         // removes.
-        let name = &self.record.name;
-        [Record::state_branch(name), Record::undo_branch(name), Record::work_branch(name)]
-            .iter()
-            .try_for_each(|branch| self.drop_branch(branch))?;
+        [Role::State, Role::Undo, Role::Work]
+            .into_iter()
+            .try_for_each(|role| self.drop_branch(&self.record.branch(role)))?;
         self.untag()
     }
 
@@ -200,7 +221,7 @@ impl<'o> Migration<'o> {
         if is_held {
             return Err(MigrateError::Held { name, reason: error.to_string() });
         }
-        self.drop_branch(&Record::work_branch(&name)).and(self.untag())?;
+        self.drop_branch(&self.record.branch(Role::Work)).and(self.untag())?;
         Err(MigrateError::Failed { name, reason: error.to_string() })
     }
 
@@ -246,7 +267,7 @@ impl<'o> Migration<'o> {
     /// Runs the script in one transaction on a new work branch.
     fn run_script(&mut self) -> Result<()> {
         self.set_state(State::ApplyingDdl)?;
-        let fork = self.fork(&Record::work_branch(&self.record.name), None)?;
+        let fork = self.fork(&self.record.branch(Role::Work), None)?;
         let source = fork.store().snapshot(self.record.source, fork.version())?;
         let (plan, db) = (plan(&self.record, &source)?, to_branch(fork.store(), fork.branch())?);
         let atomic = Atomic::begin(&db, self.vfs, true)?;
@@ -281,7 +302,7 @@ impl<'o> Migration<'o> {
         }
         // The tag keeps the version until a checkpoint pins it as a merge base, and for a rollback.
         self.untag()?;
-        let tag = Record::work_branch(&self.record.name);
+        let tag = self.record.branch(Role::Work);
         head.store().refs().create_tag(&tag, self.record.source, Some(VersionRef::Version(head.version())))?;
         let changed =
             || MigrateError::Diverged("the schema of the source has changed since the start; start it again".into());
@@ -299,8 +320,8 @@ impl<'o> Migration<'o> {
     fn undo(&self) -> Result<()> {
         let _clock = StoppedClock::at(self.record.started_ms);
         let (store, name, cutover) = (&self.record.store, &self.record.name, self.migrated()?);
-        let tag = store.refs().resolve(self.record.source, VersionRef::Tag(Record::work_branch(name)))?;
-        let before = self.fork(&Record::undo_branch(name), Some(tag))?;
+        let tag = store.refs().resolve(self.record.source, VersionRef::Tag(self.record.branch(Role::Work)))?;
+        let before = self.fork(&self.record.branch(Role::Undo), Some(tag))?;
         let (plan, target) = (plan(&self.record, &before)?, to_branch(store, before.branch())?);
         let (old, mut finder) = (to_snapshot(&cutover)?, ChangeFinder::new(cutover)?);
         let writer = self.lock_source()?;
@@ -337,8 +358,49 @@ impl<'o> Migration<'o> {
     }
 
     fn untag(&self) -> Result<()> {
-        let (refs, name) = (self.record.store.refs(), Record::work_branch(&self.record.name));
+        let (refs, name) = (self.record.store.refs(), self.record.branch(Role::Work));
         Ok(if refs.tags()?.iter().any(|tag| tag.name == name) { refs.drop_tag(&name) } else { Ok(()) }?)
+    }
+}
+
+/// Returns the newest migration with this name: the branch's own, or one whose cutover the branch
+/// has inherited. Fails if the record of an inherited cutover is gone.
+fn latest(head: &Snapshot, name: &str) -> Result<Option<Record>> {
+    let (store, has_role) = (head.store(), |role: Role, branch: &str| role.migration_of(branch) == Some(name));
+    let own = Record::read(store, head.branch(), name)?;
+    let started = own.as_ref().map(|own| store.refs().branch(&own.branch(Role::State))).transpose()?;
+    let switches = head.merged_branches(&|branch| has_role(Role::Work, branch) || has_role(Role::Undo, branch));
+    let inherited = switches.into_iter().max().filter(|last| {
+        has_role(Role::Work, &last.name)
+            && last.parent != head.branch()
+            && started.is_none_or(|own| own.fork < last.version)
+    });
+    let Some(work) = inherited else { return Ok(own) };
+    record_of(head, &work)?.map(Some).ok_or_else(|| MigrateError::EffectUnknown { name: name.into() })
+}
+
+/// Returns the completed migration of a work branch, unless it was dropped or replaced.
+fn record_of(head: &Snapshot, work: &MergedBranch) -> Result<Option<Record>> {
+    let exists = find_branch(head.store(), &work.name)?.is_some_and(|branch| branch.id == work.id);
+    let Some(name) = Role::Work.migration_of(&work.name).filter(|_| exists) else { return Ok(None) };
+    Ok(Record::read(head.store(), work.parent, name)?.filter(|record| record.state == State::Completed))
+}
+
+/// Returns true if the migration was completed and `head` lacks its effect. Fails if that is open.
+fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result<bool> {
+    if record.state != State::Completed || record.cutover_version()? == Some(head.version()) {
+        return Ok(false);
+    }
+    let unknown = || MigrateError::EffectUnknown { name: record.name.clone() };
+    let cutover @ [before, after] = &record.around_cutover()?.ok_or_else(unknown)?;
+    let (mut merged, mut later) = (head.merged_branches(&|name| Role::Work.migration_of(name).is_some()), Vec::new());
+    merged.sort();
+    for work in merged.iter().rev().take_while(|work| work.id != after.branch()) {
+        later.extend(record_of(head, work)?.map(|record| record.around_cutover()).transpose()?.flatten());
+    }
+    match effect(cutover, &plan(record, before)?.changed, head, &later, observer.should_continue)? {
+        Effect::Unknown => Err(unknown()),
+        effect => Ok(effect == Effect::Undone),
     }
 }
 

@@ -12,13 +12,20 @@ pub type Result<T, E = MigrateError> = std::result::Result<T, E>;
 pub enum MigrateError {
     #[error(transparent)]
     Host(HostError),
-    #[error("there is no migration \"{name}\"; maniac_migrations lists them")]
+    #[error("there is no migration \"{name}\" on this branch; maniac_migrations lists them with their branches")]
     NotFound { name: String },
     #[error(
-        "migration \"{name}\" exists with another script, branch or setting of foreign_keys: choose another name, \
+        "migration \"{name}\" exists with another script or setting of foreign_keys: choose another name, \
          or call maniac_migration_drop"
     )]
     Exists { name: String },
+    #[error("migration \"{name}\" was undone after its cutover: call maniac_migration_start to run it again")]
+    Undone { name: String },
+    #[error(
+        "migration \"{name}\" has already run, and the history does not show whether this branch still has its \
+         effect. If it does, skip the script. To run it again, choose another name (maniac migrate --name)"
+    )]
+    EffectUnknown { name: String },
     #[error("the script {0}")]
     BadScript(&'static str),
     #[error("{statement} cannot run online: {reason}")]

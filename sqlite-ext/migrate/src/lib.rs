@@ -11,7 +11,7 @@
 //! - `slice` follows the links from changed rows, `scratch` runs the script on those rows in
 //!   memory, and `replay` moves the result to the branch. `clock` gives all runs the same time.
 //! - `foreign_keys` checks the replayed rows against the keys that the script adds or enforces.
-//! - `undo` carries writes back across a cutover.
+//! - `undo` carries writes back across a cutover. `effect` finds out whether one was undone.
 //! - `record` stores the state, and `driver` advances it.
 //!
 //! See docs/design/089-online-migrations.md and 128-migrations-with-lookups.md.
@@ -22,6 +22,7 @@ mod analysis;
 mod changes;
 mod clock;
 mod driver;
+mod effect;
 mod error;
 mod foreign_keys;
 mod layout;

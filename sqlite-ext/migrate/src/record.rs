@@ -1,6 +1,6 @@
 //! Writes the stored state of a migration, which `maniac_history::migration` reads.
 
-use maniac_history::migration::Record;
+use maniac_history::migration::{Record, Role};
 use maniac_sqlite_host::private_connection;
 
 use crate::error::Result;
@@ -11,7 +11,7 @@ const CREATE: &str = "DROP TABLE IF EXISTS maniac_migration; CREATE TABLE maniac
                       started_ms INTEGER, warnings TEXT)";
 
 pub fn save(record: &Record) -> Result<()> {
-    let branch = record.store.refs().branch(&Record::state_branch(&record.name))?;
+    let branch = record.store.refs().branch(&record.branch(Role::State))?;
     let db = private_connection::to_branch(&record.store, branch.id)?;
     db.execute_batch(&format!("BEGIN IMMEDIATE; {CREATE}"))?;
     let Record { source, script, state, percent, error, foreign_keys, started_ms, warnings, .. } = record;

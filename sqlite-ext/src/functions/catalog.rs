@@ -340,6 +340,20 @@ pub static FUNCTIONS: &[Function] = &[
         call: |context| remote::histories(context).map(Value::from),
     },
     Function {
+        name: "maniac_remote_last_writer",
+        description: "Returns 1 if a store's directory was the last writer of a prefix, without opening the store.",
+        parameters: &["url", "store", "[options]"],
+        access: Access::DirectOnly,
+        call: |context| remote::last_writer(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_remote_probe",
+        description: "Tests that a bucket supports uploads, and returns its warnings as JSON.",
+        parameters: &["url", "[options]"],
+        access: Access::WriteExternal,
+        call: |context| remote::probe(context).map(Value::from),
+    },
+    Function {
         name: "maniac_remote_lease",
         description: "Acquires, requests or releases the lease of a prefix, and returns its state as JSON.",
         parameters: &["url", "store", "action", "[options]"],
@@ -356,7 +370,7 @@ pub static FUNCTIONS: &[Function] = &[
     Function {
         name: "maniac_remote_verify",
         description: "Checks and repairs the uploaded objects, and returns a JSON summary.",
-        parameters: &[],
+        parameters: &["[quick]"],
         access: Access::Write,
         call: |context| remote::verify(context).map(Value::from),
     },
@@ -389,6 +403,13 @@ pub static FUNCTIONS: &[Function] = &[
         call: |context| remote::gc(context).map(Value::from),
     },
     Function {
+        name: "maniac_cluster_check",
+        description: "Checks the settings and the TLS files of a node without starting it.",
+        parameters: &["options"],
+        access: Access::DirectOnly,
+        call: |context| cluster::check(context).map(|()| Value::Null),
+    },
+    Function {
         name: "maniac_cluster_create",
         description: "Creates a cluster with this store as its only node, and returns the node's id.",
         parameters: &["options"],
@@ -398,14 +419,14 @@ pub static FUNCTIONS: &[Function] = &[
     Function {
         name: "maniac_cluster_start",
         description: "Runs this store as a node of an existing cluster, and returns the node's id.",
-        parameters: &["options"],
-        access: Access::Write,
+        parameters: &["options", "[uri]"],
+        access: Access::WriteExternal,
         call: |context| cluster::start(context).map(Value::from),
     },
     Function {
         name: "maniac_cluster_stop",
         description: "Stops this store's node, and returns whether there was one to stop.",
-        parameters: &[],
+        parameters: &["[restart]"],
         access: Access::Write,
         call: |context| cluster::stop(context).map(Value::from),
     },
@@ -440,8 +461,8 @@ pub static FUNCTIONS: &[Function] = &[
     Function {
         name: "maniac_cluster_recover",
         description: "Writes this node's whole log to a standalone store, and returns its latest version.",
-        parameters: &["path"],
-        access: Access::Write,
+        parameters: &["path", "[uri]"],
+        access: Access::WriteExternal,
         call: |context| cluster::recover(context).map(Value::from),
     },
     Function {
@@ -453,7 +474,7 @@ pub static FUNCTIONS: &[Function] = &[
     },
     Function {
         name: "maniac_serve",
-        description: "Runs this store's node, or stands by to run it, until interrupted.",
+        description: "Keeps a process that has started a node alive until it is interrupted.",
         parameters: &[],
         access: Access::Write,
         call: |context| cluster::serve(context).map(Value::from),

@@ -5,43 +5,53 @@ use std::time::Duration;
 
 use maniac_cluster::{ChangeKind, Config};
 use maniac_store::CommitId;
-use rusqlite::Result;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
+use rusqlite::{Connection, OpenFlags, Result};
 
-use super::caller::{progress, should_continue, with_store};
-use crate::errors::invalid_call;
-use crate::vfs::finish_uploads;
+use super::caller::{check_writable, flag, optional, progress, should_continue, with_store};
+use crate::connection::with_session;
+use crate::errors::{VfsResult, invalid_call, sql};
+use crate::vfs::{Database, finish_uploads};
 
 /// How often `maniac_serve` checks for an interrupt.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+pub fn check(context: &Context<'_>) -> Result<()> {
+    Config::parse(&context.get::<String>(0)?).and_then(|config| config.check_files()).map_err(sql)
+}
+
 pub fn create(context: &Context<'_>) -> Result<i64> {
     let config: String = context.get(0)?;
-    with_store(context, |database| {
-        let config = Config::parse(&config)?;
-        maniac_cluster::create(database.store(), &config)?;
-        database.store().replication_target().stand_by()?;
-        Ok(config.id as i64)
-    })
+    with_store(context, |database| Ok(maniac_cluster::create(database.store(), &Config::parse(&config)?)? as i64))
+}
+
+/// Runs `call` with the store whose URI is the second argument, or else with the connection's. Newer
+/// versions of SQLite read the schema for any SELECT, which a copy of a node may refuse.
+fn with_named_store<T>(
+    context: &Context<'_>,
+    function: &str,
+    call: impl FnOnce(&mut Database) -> VfsResult<T>,
+) -> Result<T> {
+    let Some(uri) = optional(context, 1)? else {
+        return check_writable(context, function).and_then(|()| with_store(context, call));
+    };
+    let named = Connection::open_with_flags(uri, OpenFlags::default().difference(OpenFlags::SQLITE_OPEN_CREATE))?;
+    with_session(&named, |session| call(&mut session.database)).map_err(sql)
 }
 
 pub fn recover(context: &Context<'_>) -> Result<i64> {
     let path: String = context.get(0)?;
     let mut report = progress(context, "recovered")?;
-    with_store(context, |database| Ok(database.store().backup().recover_node(Path::new(&path), &mut report)?.0 as i64))
+    with_named_store(context, "maniac_cluster_recover", |database| {
+        Ok(database.store().backup().recover_node(Path::new(&path), &mut report)?.0 as i64)
+    })
 }
 
 pub fn start(context: &Context<'_>) -> Result<i64> {
-    let config: String = context.get(0)?;
-    with_store(context, |database| {
-        let config = Config::parse(&config)?;
-        if let Some(store) = maniac_cluster::prepare_to_join(database.store(), &config)? {
-            database.switch_store(store);
-        }
-        maniac_cluster::start(database.store(), &config)?;
-        database.store().replication_target().stand_by()?;
-        Ok(config.id as i64)
+    let (config, should_continue): (String, _) = (context.get(0)?, should_continue(context)?);
+    with_named_store(context, "maniac_cluster_start", |database| {
+        Ok(maniac_cluster::start(database.store(), &Config::parse(&config)?, &should_continue)? as i64)
     })
 }
 
@@ -78,23 +88,22 @@ pub fn committed(context: &Context<'_>) -> Result<Option<i64>> {
 }
 
 pub fn stop(context: &Context<'_>) -> Result<bool> {
+    let expects_restart = flag(context, 0, "restart", "maniac_cluster_stop takes no argument, or 'restart'")?;
     with_store(context, |database| {
         if database.store().cluster_node().is_leader() {
             finish_uploads(database.store());
         }
-        Ok(maniac_cluster::stop(database.store())?)
+        Ok(maniac_cluster::stop(database.store(), expects_restart)?)
     })
 }
 
 pub fn serve(context: &Context<'_>) -> Result<Option<i64>> {
-    with_store(context, |database| Ok(database.store().replication_target().stand_by()?))?;
+    if !with_store(context, |database| Ok(maniac_cluster::is_started(database.store())))? {
+        return Err(invalid_call("this process is not a node of a cluster: call maniac_cluster_start first"));
+    }
     let should_continue = should_continue(context)?;
     while should_continue() {
         std::thread::sleep(POLL_INTERVAL);
-        with_store(context, |database| {
-            database.poll_upload_settings();
-            Ok(())
-        })?;
     }
     Ok(None)
 }

@@ -53,7 +53,7 @@ fn restore_and_compare(
     directory: &Path,
     report: Progress<'_>,
 ) -> VfsResult<(Version, u64)> {
-    let (branches, version) = (store.refs().branches()?, store.refresh()?);
+    let (branches, version) = (store.refs().all_branches()?, store.refresh()?);
     // The snapshots stay readable if their version is pruned during the restore.
     let mut originals = Vec::new();
     for branch in branches {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use maniac_base::duration;
-use maniac_sqlite_host::private_connection::RESERVED_PREFIX;
+use maniac_store::RESERVED_PREFIX;
 use maniac_store::VersionRef;
 use rusqlite::Result;
 use rusqlite::functions::Context;
@@ -34,13 +34,17 @@ pub fn wait_commit(context: &Context<'_>) -> Result<i64> {
     let timeout = timeout.transpose().map_err(invalid_call)?.unwrap_or(Duration::MAX);
     let (should_continue, start) = (should_continue(context)?, Instant::now());
     with_store(context, |database| {
-        let (store, branch) = (database.store(), database.branch());
-        let after = after.version(store, branch)?;
+        let after = after.version(database.store(), database.branch())?;
         loop {
-            let left = timeout.saturating_sub(start.elapsed());
+            let (store, branch, left) = (database.store(), database.branch(), timeout.saturating_sub(start.elapsed()));
             let has_commit = || store.branch_head(branch).map_or(true, |head| head > after);
-            if store.wait_until(Some(left.min(SLICE)), has_commit)? || left <= SLICE || !should_continue() {
-                return Ok(store.branch_head(branch)?.0 as i64);
+            let is_over = store.wait_until(Some(left.min(SLICE)), has_commit)? || left <= SLICE || !should_continue();
+            if is_over || !store.is_in_place() {
+                database.refresh_store()?;
+            }
+            database.check_name()?;
+            if is_over {
+                return Ok(database.store().branch_head(database.branch())?.0 as i64);
             }
         }
     })

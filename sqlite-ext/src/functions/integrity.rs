@@ -15,7 +15,7 @@ use crate::errors::{VfsError, VfsResult, warn};
 pub fn check_restored(path: &str) -> VfsResult<()> {
     let check = || -> VfsResult<()> {
         let store = Store::open(Path::new(path), maniac_remote::open_options())?;
-        for branch in store.refs().branches()? {
+        for branch in store.refs().all_branches()? {
             let (name, (_, snapshot)) = (format!("branch \"{}\"", branch.name), store.newest_snapshot(branch.id)?);
             for omission in check_snapshot(&snapshot).map_err(|error| error.context(&name))? {
                 // The function's result is a version, so the warning is printed and logged.

@@ -50,7 +50,7 @@ pub fn start(context: &Context<'_>) -> Result<String> {
 
 pub fn cutover(context: &Context<'_>) -> Result<i64> {
     observe(context, "maniac_migration_cutover", |branch, name, observer| {
-        Ok(Migration::open(branch, name, observer)?.cut_over()?.0 as i64)
+        Ok(Migration::cut_over(branch, name, observer)?.0 as i64)
     })
 }
 

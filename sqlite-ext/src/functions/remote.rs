@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::duration;
-use maniac_remote::{Comparison, History, Lease, LeaseState};
+use maniac_remote::{Bucket, Comparison, Depth, History, Lease, LeaseState};
 use maniac_store::{Store, time_text};
 use rusqlite::Result;
 use rusqlite::functions::Context;
@@ -55,7 +55,20 @@ pub fn lease(context: &Context<'_>) -> Result<String> {
 
 pub fn check(context: &Context<'_>) -> Result<String> {
     let (url, options) = bucket(context)?;
-    Ok(maniac_remote::Bucket::open(&url, &options).map_err(sql)?.url().to_owned())
+    Ok(Bucket::open(&url, &options).map_err(sql)?.url().to_owned())
+}
+
+pub fn probe(context: &Context<'_>) -> Result<String> {
+    let (url, options) = bucket(context)?;
+    let bucket = Bucket::open(&url, &options).map_err(sql)?;
+    let warnings = maniac_remote::probe(&bucket, &should_continue(context)?).map_err(sql)?;
+    Ok(json!({"single_writer": bucket.has_single_writer(), "warnings": warnings}).to_string())
+}
+
+pub fn last_writer(context: &Context<'_>) -> Result<i64> {
+    let (url, store): (String, String) = (context.get(0)?, context.get(1)?);
+    let bucket = Bucket::open(&url, &optional(context, 2)?.unwrap_or_default()).map_err(sql)?;
+    maniac_remote::is_last_writer(&bucket, Path::new(&store), &should_continue(context)?).map(i64::from).map_err(sql)
 }
 
 pub fn compare(context: &Context<'_>) -> Result<String> {
@@ -153,10 +166,12 @@ pub fn gc(context: &Context<'_>) -> Result<String> {
 }
 
 pub fn verify(context: &Context<'_>) -> Result<String> {
+    let is_quick = flag(context, 0, "quick", "maniac_remote_verify takes no argument, or 'quick'")?;
+    let depth = if is_quick { Depth::Quick } else { Depth::Full };
     let report = progress(context, "verified")?;
     let result = with_store(context, |database| {
         let store = database.store();
-        Ok(maniac_remote::verify(store, &|| report_transfer(store, &report))?)
+        Ok(maniac_remote::verify(store, depth, &|| report_transfer(store, &report))?)
     })?;
     Ok(json!({"checked": result.checked, "repaired": result.repaired, "reuploaded": result.reuploaded}).to_string())
 }

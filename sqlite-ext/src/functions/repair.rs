@@ -12,7 +12,7 @@ use rusqlite::{Connection, Result};
 use serde_json::json;
 
 use super::caller::{check_writable, connection, is_store_attached, with_own_transaction, with_store};
-use super::merge::{report, set_conflicts, to_json};
+use super::merge::{report, to_json};
 use crate::connection::{StoreVfs, with_session};
 use crate::errors::{VfsError, VfsResult, sql};
 
@@ -61,12 +61,9 @@ fn repair_file(db: &Connection, request: &str) -> VfsResult<String> {
     catch_up()?;
     let main = Branch { vfs: &StoreVfs, store, id };
     let (merged, locked) = Repair::parse(&main, request)?.apply_to_file(db, &main, &|| Ok(catch_up()?))?;
-    let (rows, conflicts) = (merged.applied.outcome(Repair::ADVICE), merged.applied.conflicts.len());
-    set_conflicts(db, merged.applied.conflicts)?;
-    Ok(to_json(vec![
-        ("file", json!(file.display().to_string())),
-        ("rows", json!(rows?)),
-        ("conflicts", json!(conflicts)),
-        ("locked_ms", json!(locked.as_micros() as f64 / 1000.0)),
-    ]))
+    let mut fields = vec![("file", json!(file.display().to_string()))];
+    // The version of the repair does not exist until the follower has read it.
+    fields.extend(report(db, merged)?.into_iter().filter(|(name, _)| *name != "version"));
+    fields.push(("locked_ms", json!(locked.as_micros() as f64 / 1000.0)));
+    Ok(to_json(fields))
 }

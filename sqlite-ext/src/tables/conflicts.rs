@@ -19,6 +19,7 @@ const RELATION: Relation = Relation {
         ("current", Type::Text),
         ("resolution", Type::Text),
         ("reason", Type::Text),
+        ("rules", Type::Text),
     ],
 };
 
@@ -36,6 +37,7 @@ fn conflicts(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
             conflict.current.into(),
             Field::text(conflict.resolution.name()),
             conflict.reason.into(),
+            Field::Text(serde_json::json!(conflict.rules).to_string()),
         ])
     });
     Ok(Box::new(rows))

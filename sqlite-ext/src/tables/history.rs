@@ -120,6 +120,7 @@ fn events(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsR
         from: arguments.point("from_version")?,
         to: arguments.point("to_version")?,
         name: arguments.text("name")?,
+        url: database.url().map(str::to_owned),
         tables: arguments.text("tables")?,
         snapshot: arguments.text("snapshot")?,
         format: arguments.text("format")?,

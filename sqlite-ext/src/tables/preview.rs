@@ -1,7 +1,7 @@
 //! `maniac_repair_diff` and `maniac_repair_sql`: what `maniac_repair` would do.
 
-use maniac_history::relations::{DIFF, Relation, Type};
-use maniac_merge::{Preview, Repair};
+use maniac_history::relations::{DIFF, Relation, Rows, Type};
+use maniac_merge::Repair;
 use maniac_sqlite_host::Branch;
 
 use super::table_function::{Arguments, TableFunction};
@@ -19,7 +19,7 @@ pub const REPAIR_DIFF: TableFunction = TableFunction {
             description: "Lists the changes that maniac_repair would make.",
             ..DIFF
         },
-        |session, arguments| Ok(preview(session, arguments, false)?.rows()?),
+        |session, arguments| preview(session, arguments, false),
     )
 };
 
@@ -29,7 +29,7 @@ pub const REPAIR_SQL: TableFunction = TableFunction {
         description: "Returns the lines of a script that makes the changes of maniac_repair in any SQLite client.",
         columns: &[("sql", Type::Text)],
     },
-    rows: |session, arguments| Ok(preview(session, arguments, true)?.script()?),
+    rows: |session, arguments| preview(session, arguments, true),
     ..REPAIR_DIFF
 };
 
@@ -37,11 +37,12 @@ fn preview(
     Session { database, conflicts, .. }: &mut Session,
     arguments: &Arguments,
     is_script: bool,
-) -> VfsResult<Preview> {
+) -> VfsResult<Rows> {
+    conflicts.clear();
     let branch = Branch { vfs: &StoreVfs, store: database.store().clone(), id: database.branch() };
     let repair = Repair::parse(&branch, &arguments.text("request")?.unwrap_or_default())?;
-    let (preview, applied) = Preview::new(repair, &branch.head()?, is_script)?;
-    let outcome = applied.outcome(Repair::ADVICE);
-    *conflicts = applied.conflicts;
-    Ok(outcome.map(|_| preview)?)
+    let (merged, rows) = if is_script { repair.script(&branch.head()?) } else { repair.preview(&branch) }?;
+    let outcome = merged.outcome();
+    *conflicts = merged.applied.conflicts;
+    Ok(outcome.map(|_| rows)?)
 }

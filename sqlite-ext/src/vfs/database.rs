@@ -3,9 +3,9 @@
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use maniac_base::{BranchId, Kind, Version, duration};
+use maniac_base::{BranchId, Kind, Presence, SourceKind, Version, duration};
 use maniac_connection::{ConnectionId, Level, Process, StoreCommitter, Target};
-use maniac_history::Stream;
+use maniac_history::{Bookmark, Stream, named_head};
 use maniac_remote::Freshness;
 use maniac_sqlite_host::private_connection::encode_uri_part;
 use maniac_store::{Durability, OpenOptions, QueueTicket, Snapshot, Store, VersionRef};
@@ -50,7 +50,7 @@ pub enum Pragma {
     Row(String),
 }
 
-/// A connection's state for the replica of a bucket.
+/// A connection's state for the replica of a bucket or a cluster.
 struct Replica {
     /// Reopens the replica after the bucket is uploaded again.
     request: Request,
@@ -59,7 +59,11 @@ struct Replica {
 
 impl Replica {
     /// Fails if the replica is more stale than the connection accepts.
-    fn check(&mut self, store: &Store) -> VfsResult<()> {
+    fn check(&mut self, store: &Arc<Store>) -> VfsResult<()> {
+        if self.request.url().map(SourceKind::of) == Some(SourceKind::Cluster) {
+            let age = self.freshness.max_staleness.filter(|_| store.is_in_place());
+            return Ok(age.map_or(Ok(()), |age| store.replication_target().read_within(age))?);
+        }
         self.freshness.wait(store, &self.request.path.to_string_lossy()).map_err(|error| {
             let remedy = "SQLite reads the cached version if the URI has maniac_read=local";
             VfsError::new(error.kind(), format!("{error}. {remedy}"))
@@ -72,6 +76,8 @@ pub struct Database {
     /// The stream that was used last. Its cached schemas serve a consumer that polls.
     stream: Option<Stream>,
     replica: Option<Replica>,
+    /// The name by which the branch was opened, unless the connection is at a fixed version.
+    branch_name: Option<String>,
     /// When the store's upload settings were last checked.
     last_upload_poll: Instant,
     /// True if SQLite shares this file with a second connection, which may want another branch.
@@ -81,17 +87,27 @@ pub struct Database {
 }
 
 impl Database {
-    /// Opens the requested store, or the replica of a bucket, and resumes its replication.
+    /// Opens the requested store, or the replica of a URL, and resumes its replication.
     pub fn open_store(request: &Request) -> VfsResult<Arc<Store>> {
-        let url = request.path.to_str().filter(|name| maniac_remote::is_url(name));
-        let store = match url {
-            Some(_) if !request.read_only => {
-                let message = "a bucket can only be read: open it with mode=ro, or restore it with maniac_restore";
+        let store = match request.url() {
+            Some(url) if !request.read_only => {
+                let message = match SourceKind::of(url) {
+                    SourceKind::Cluster => {
+                        "a cluster's URL can only be read: open it with mode=ro, or write to the store of a node"
+                    }
+                    _ => "a bucket can only be read: open it with mode=ro, or restore it with maniac_restore",
+                };
                 return Err(VfsError::input(message).on_opening());
             }
             Some(url) => {
-                let query = request.cache_dir.as_deref().map(|path| format!("?cache_dir={}", encode_uri_part(path)));
-                maniac_remote::replica(&format!("{url}{}", query.unwrap_or_default()), &request.key)?
+                let separator = if url.contains('?') { '&' } else { '?' };
+                let query =
+                    request.cache_dir.as_deref().map(|path| format!("{separator}cache_dir={}", encode_uri_part(path)));
+                let url = format!("{url}{}", query.unwrap_or_default());
+                match maniac_cluster::Location::parse(&url)? {
+                    Some(cluster) => return Ok(maniac_cluster::open_read_replica(&cluster, &request.key, true)?),
+                    None => maniac_remote::replica(&url, &request.key)?,
+                }
             }
             None => {
                 let (create, compression) = (request.create, request.compression);
@@ -112,7 +128,7 @@ impl Database {
     /// Opens the requested branch and version of a store.
     pub fn open(store: Arc<Store>, request: &Request) -> VfsResult<Database> {
         let staleness = request.maniac_read.as_deref().map(max_staleness).transpose().map_err(VfsError::on_opening)?;
-        let mut replica = request.path.to_str().is_some_and(maniac_remote::is_url).then(|| Replica {
+        let mut replica = request.url().map(|_| Replica {
             request: request.clone(),
             freshness: staleness.map_or_else(Freshness::default, Freshness::new),
         });
@@ -142,19 +158,26 @@ impl Database {
             connection,
             stream: None,
             replica,
+            branch_name: at.is_none().then(|| request.branch.as_deref().unwrap_or("main").to_owned()),
             last_upload_poll: Instant::now(),
             is_shared: false,
             is_at_fixed_version: at.is_some(),
         })
     }
 
-    /// Switches to the store that replaced the empty one when it joined a cluster.
-    pub fn switch_store(&mut self, store: Arc<Store>) {
-        maniac_cluster::attach(&store);
-        let target = Target { branch: BranchId::MAIN, at: None, read_only: false };
-        let staleness = *self.connection.max_staleness();
-        self.connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
-        *self.connection.max_staleness() = staleness;
+    /// Between transactions, switches to the store that replaced an empty one when it joined a cluster.
+    pub fn switch_to_replacement(&mut self) -> VfsResult<()> {
+        if self.connection.level() == Level::Unlocked
+            && !self.is_at_fixed_version
+            && let Some(store) = self.store().replacement()?
+        {
+            maniac_cluster::attach(&store);
+            let target = Target { branch: BranchId::MAIN, at: None, read_only: self.connection.is_read_only() };
+            let staleness = *self.connection.max_staleness();
+            self.connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
+            *self.connection.max_staleness() = staleness;
+        }
+        Ok(())
     }
 
     /// Starts the uploader if another process has enabled uploads. Checks at most once a second.
@@ -238,13 +261,19 @@ impl Database {
                            store with cache=private";
             return Err(VfsError::input(message).on_opening());
         }
-        if self.connection.level() == Level::Unlocked {
-            self.refresh_replica()?;
-        }
+        self.refresh_store()?;
         Ok(self.connection.lock(level, connection.map(ConnectionId))?)
     }
 
-    /// Enforces the staleness bound of a bucket's replica, and reopens one that was discarded.
+    /// Between transactions, reopens a replica or a store that has been replaced by its successor.
+    pub fn refresh_store(&mut self) -> VfsResult<()> {
+        if self.connection.level() == Level::Unlocked {
+            self.refresh_replica()?;
+        }
+        self.switch_to_replacement()
+    }
+
+    /// Enforces the staleness bound of a replica, and reopens one that was discarded.
     fn refresh_replica(&mut self) -> VfsResult<()> {
         let Some(replica) = &mut self.replica else { return Ok(()) };
         let store = self.connection.store();
@@ -253,14 +282,36 @@ impl Database {
         }
         if !store.is_in_place() {
             let request = &replica.request;
+            let bookmark = Bookmark::at_head(store, self.connection.branch())?;
             let again = Database::open(Database::open_store(request)?, request)?;
-            if again.store().id() != store.id() {
-                let message = format!("{} now contains a different store: open it again", request.path.display());
+            // SQLite identifies its cached pages and schema by counters that another history reuses.
+            if again.branch() != bookmark.branch || matches!(bookmark.find_in(again.store())?, Presence::Absent { .. })
+            {
+                let url = request.path.display();
+                let message = format!("{url} now contains a different store or history: open it again");
                 return Err(VfsError::new(Kind::Unavailable, message));
             }
             *self = Database { replica: self.replica.take(), ..again };
         }
-        Ok(())
+        self.check_name()
+    }
+
+    /// Fails if the name with which the connection was opened now means another store or branch.
+    pub fn check_name(&self) -> VfsResult<()> {
+        let changed = |event: String| VfsError::new(Kind::NotFound, format!("{event}: open the store again"));
+        // A replica is reopened by the next transaction.
+        if self.replica.is_none() && !self.store().is_in_place() {
+            return Err(changed(format!("{} was deleted, moved or replaced", self.store().path().display())));
+        }
+        match self.branch_name.as_ref().map(|name| named_head(self.store(), self.branch(), name)) {
+            Some(Err(error)) if error.kind() == Kind::NotFound => Err(changed(error.to_string())),
+            outcome => Ok(outcome.transpose().map(drop)?),
+        }
+    }
+
+    /// Returns the URL of the bucket or cluster whose replica the connection reads.
+    pub fn url(&self) -> Option<&str> {
+        self.replica.as_ref()?.request.url()
     }
 
     /// Lowers the lock level. If SQLite was refused the write lock and now releases all locks,

@@ -71,7 +71,7 @@ pub unsafe extern "C" fn full_pathname(
         let plain = forwards_plain_files(vfs).then(|| PlainName::parse(name.to_bytes())).flatten();
         let is_store = plain.is_some() || !forwards_plain_files(vfs);
         let PlainName { path, query } = plain.unwrap_or(PlainName { path: name.to_bytes().into(), query: b"" });
-        let (code, path) = if maniac_remote::is_url(&name.to_string_lossy()) {
+        let (code, path) = if maniac_base::SourceKind::of(&name.to_string_lossy()).is_remote() {
             (ffi::SQLITE_OK, &name.to_bytes()[..name.count_bytes() - query.len()])
         } else {
             // Symbolic links are resolved without the parameters, which are appended again below.

@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 use std::path::PathBuf;
 
+use maniac_base::{SourceKind, SourceName};
 use maniac_disk::os::path_from_bytes;
-use maniac_sqlite_host::private_connection::{INTERNAL, RESERVED_PREFIX};
-use maniac_store::{Compression, KeyChoice, Store, VersionRef};
+use maniac_sqlite_host::private_connection::INTERNAL;
+use maniac_store::{Compression, KeyChoice, RESERVED_PREFIX, Store, VersionRef};
 use percent_encoding::percent_decode;
 use rusqlite::ffi;
 
@@ -24,7 +25,7 @@ pub struct Request {
     pub read_only: bool,
     pub create: bool,
     pub key: KeyChoice,
-    /// The directory for the local replica, if the path is the URL of a bucket.
+    /// The directory for the local replica, if the path is a URL.
     pub cache_dir: Option<String>,
     /// The initial value of `PRAGMA maniac_read`.
     pub maniac_read: Option<String>,
@@ -82,7 +83,9 @@ impl Request {
                 return Err(VfsError::input(message));
             }
         };
-        let branch = parameter("branch");
+        let url = path.to_str().filter(|text| SourceKind::of(text).is_remote());
+        let url = url.map(SourceName::parse).transpose().map_err(VfsError::input)?;
+        let branch = parameter("branch").or(url.and_then(|url| url.branch));
         let is_reserved =
             branch.as_ref().is_some_and(|name| name.starts_with(RESERVED_PREFIX)) && parameter(INTERNAL).is_none();
         let read_only =
@@ -119,6 +122,11 @@ impl Request {
             follow: parameter("follow").map(PathBuf::from),
             compression,
         })
+    }
+
+    /// Returns the path, if it is the URL of a bucket or a cluster.
+    pub fn url(&self) -> Option<&str> {
+        self.path.to_str().filter(|text| SourceKind::of(text).is_remote())
     }
 }
 

@@ -261,6 +261,13 @@ impl<'c> Engine<'c> {
                 continue;
             }
             let current = step.table.current(&mut self.statements, step.change.keyed())?.filter(|_| !step.appends);
+            let violation = match self.write(&step, false) {
+                Err(error) if is_constraint(&error) => error.to_string(),
+                written => {
+                    written?;
+                    continue;
+                }
+            };
             let resolution = match self.policy {
                 Policy::Abort => Resolution::Aborted,
                 Policy::Ours => Resolution::Omitted,
@@ -274,6 +281,7 @@ impl<'c> Engine<'c> {
                 },
             };
             self.report(&step, Kind::Constraint, current.as_deref(), resolution);
+            self.conflicts.last_mut().expect("it was just added").reason = Some(violation);
         }
         Ok(())
     }

@@ -112,5 +112,8 @@ fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<
 pub fn conflict((table, rowid, parent): Violation) -> Conflict {
     let key = serde_json::json!({"_rowid_": rowid}).to_string();
     let current = Some(format!("refers to no row of {parent}"));
-    Conflict { current, ..Conflict::new(Kind::ForeignKey, &table, key, None) }
+    Conflict {
+        current,
+        ..Conflict::new(Kind::ForeignKey, &table, key, Some(format!("the row would refer to no row of {parent}")))
+    }
 }

@@ -8,8 +8,6 @@ const AGGREGATES: [&str; 9] =
 pub struct Trigger<'t> {
     /// The lower-case name of the table or view whose changes fire the trigger.
     pub table: String,
-    /// `INSERT`, `UPDATE` or `DELETE`.
-    pub event: Token<'t>,
     /// The condition after `WHEN`, if there is one.
     pub when: Vec<Token<'t>>,
     statements: Vec<Vec<Token<'t>>>,
@@ -17,29 +15,25 @@ pub struct Trigger<'t> {
 
 /// A write to one column in a trigger.
 pub struct Assignment<'t> {
-    pub trigger: &'t Trigger<'t>,
+    trigger: &'t Trigger<'t>,
     pub statement: &'t [Token<'t>],
     pub table: &'t Table,
     /// The column's name in lower case.
     pub column: String,
-    pub value: &'t [Token<'t>],
+    value: &'t [Token<'t>],
     /// The condition after `WHERE`, which may be empty. `None` unless this is a plain UPDATE.
-    pub condition: Option<&'t [Token<'t>]>,
+    condition: Option<&'t [Token<'t>]>,
 }
 
 impl<'t> Trigger<'t> {
-    pub fn parse(row: &'t SchemaRow, schema: &Schema) -> Option<Trigger<'t>> {
+    pub fn parse(row: &'t SchemaRow) -> Option<Trigger<'t>> {
         let all = tokens(row.sql.as_deref().filter(|_| row.kind == "trigger")?)?;
         let verbs = ["insert", "update", "delete", "replace", "select", "with", "values"];
         let begin = all.windows(2).position(|pair| pair[0].is("begin") && pair[1].is_any(&verbs))?;
         Some(Trigger {
             table: row.table_name.to_ascii_lowercase(),
-            event: *all.iter().find(|token| token.is_any(&verbs[..3]))?,
             when: split_once(&all[..begin], "when").1.to_vec(),
-            statements: all[begin + 1..]
-                .split(|token| token.is_sign(";"))
-                .map(|sql| as_update(sql, schema).unwrap_or_else(|| sql.to_vec()))
-                .collect(),
+            statements: all[begin + 1..].split(|token| token.is_sign(";")).map(<[_]>::to_vec).collect(),
         })
     }
 
@@ -101,7 +95,7 @@ impl<'t> Assignment<'t> {
     }
 
     /// Returns the columns of each `a = new.b` or `a = old.b` that the condition requires.
-    pub fn equalities(&self) -> impl Iterator<Item = (String, String)> {
+    fn equalities(&self) -> impl Iterator<Item = (String, String)> {
         split(self.condition.unwrap_or_default(), |token| token.is("and")).filter_map(|test| {
             let at = test.iter().position(|token| token.is_sign("=") || token.is("is"))?;
             let (left, right) = (&test[..at], &test[at + 1..]);
@@ -120,65 +114,14 @@ impl<'t> Assignment<'t> {
     }
 
     /// Returns true if the tokens mention the column, other than as that of another table's row.
-    pub fn is_read_by(&self, tokens: &[Token<'_>]) -> bool {
+    fn is_read_by(&self, tokens: &[Token<'_>]) -> bool {
         let is_foreign = |n: usize| n >= 2 && row_column(&tokens[n - 2..]).is_some() && !self.writes_own_row();
         (0..tokens.len()).any(|n| names(&tokens[n..=n]).any(|name| name == self.column) && !is_foreign(n))
     }
-
-    /// If the assignment adds to the old value, returns the sign and the tokens that follow it.
-    pub fn increment(&self) -> Option<(&'t str, &'t [Token<'t>])> {
-        let is_old_value = |tokens: &[Token<'_>]| {
-            let inner = match tokens {
-                [call, _, inner @ .., _, zero, _] if call.is_any(&["coalesce", "ifnull"]) && zero.text == "0" => inner,
-                other => other,
-            };
-            self.own_column(inner).is_some_and(|name| name == self.column)
-        };
-        let value = match self.value {
-            [open, inner @ .., _] if open.is_sign("(") && split(self.value, |_| true).count() == 2 => inner,
-            other => other,
-        };
-        (0..value.len()).find_map(|at| match value[at].text {
-            sign @ ("+" | "-") if is_old_value(&value[..at]) => Some((sign, &value[at + 1..])),
-            "+" if is_old_value(&value[at + 1..]) => Some(("+", &value[..at])),
-            _ => None,
-        })
-    }
-}
-
-/// Rewrites `REPLACE INTO t VALUES (K, coalesce((SELECT n FROM t WHERE k = K), 0) + X)`, with which
-/// sqlite-utils counts, as `UPDATE t SET n = n + X WHERE k = K`.
-fn as_update<'t>(statement: &[Token<'t>], schema: &Schema) -> Option<Vec<Token<'t>>> {
-    let ([.., verb], [name, keyword, _, row @ .., _]) = split_once(statement, "into") else { return None };
-    let table = schema.table(&name.unquoted()).filter(|_| verb.is("replace") && keyword.is("values"))?;
-    let [[key], value] = Vec::from_iter(split(row, |token| token.is_sign(",")))[..] else { return None };
-    let [id, count] = &table.columns[..] else { return None };
-    let expected = [
-        "coalesce",
-        "(",
-        "(",
-        "select",
-        &count.name,
-        "from",
-        &table.name,
-        "where",
-        &id.name,
-        "=",
-        &key.unquoted(),
-        ")",
-        ",",
-        "0",
-        ")",
-    ];
-    let (old, amount) = value.split_at_checked(expected.len())?;
-    let [_, _, _, _, column, _, _, condition @ .., _, _, _, _] = old else { return None };
-    let [update, set, equals] = tokens("UPDATE SET =")?[..] else { return None };
-    let is_match = old.iter().zip(expected).all(|(token, text)| token.unquoted().eq_ignore_ascii_case(text));
-    is_match.then(|| [&[update, *name, set, *column, equals, *column], amount, condition].concat())
 }
 
 /// Returns true if the tokens have a query that aggregates rows.
-pub fn is_aggregate(tokens: &[Token<'_>]) -> bool {
+fn is_aggregate(tokens: &[Token<'_>]) -> bool {
     let mut query = tokens.windows(2).skip_while(|pair| !pair[0].is("select"));
     query.any(|pair| pair[0].is_any(&AGGREGATES) && pair[1].is_sign("("))
 }
@@ -194,21 +137,6 @@ fn row_column(tokens: &[Token<'_>]) -> Option<String> {
     let [row, dot, column, ..] = tokens else { return None };
     let is_row = dot.is_sign(".") && matches!(row.unquoted().to_ascii_lowercase().as_str(), "new" | "old");
     is_row.then(|| column.unquoted().to_ascii_lowercase())
-}
-
-/// Returns the SQL of the tokens, with the result of `replace` for each column of the firing row.
-pub fn render(tokens: &[Token<'_>], mut replace: impl FnMut(String) -> Option<String>) -> Option<String> {
-    let (mut sql, mut at) = (String::new(), 0);
-    while at < tokens.len() {
-        sql.extend((at > 0 && tokens[at - 1].end() < tokens[at].start).then_some(' '));
-        let (text, count) = match row_column(&tokens[at..]) {
-            Some(column) => (replace(column)?, 3),
-            None => (tokens[at].text.to_owned(), 1),
-        };
-        sql += &text;
-        at += count;
-    }
-    Some(sql)
 }
 
 /// Splits the tokens at the separators that are outside parentheses.

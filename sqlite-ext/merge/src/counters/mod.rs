@@ -1,58 +1,132 @@
-//! Keeps the values that triggers count right, although a merge runs without triggers.
+//! Finds the columns in which triggers count, and reports where a merge may leave them wrong.
 //!
-//! The sum of both sides' differences is right if the merge makes every change of both sides
-//! exactly once. Otherwise the counter is recomputed from the merged rows, whichever steps have led
-//! to them.
-//!
-//! - `assignments` parses triggers, and `counter` derives queries from them.
-//! - `recount` runs those queries, and `tally` decides the value of one row.
-//!
-//! See docs/design/123-merge-rules.md.
+//! A merge runs without triggers, and never computes such a value. The rule 'sum' is right only if
+//! the merge makes every change of both sides exactly once. See docs/design/123-merge-rules.md.
 
 mod assignments;
-mod counter;
-mod recount;
-mod tally;
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use maniac_sqlite_format::Schema;
 
-use self::counter::Counter;
-pub use self::recount::{Recount, Recounter};
+use self::assignments::{Trigger, names};
+use crate::conflict::{Conflict, Kind, Policy, object_key};
 use crate::rules::{Rule, Rules};
 
-/// The counters of a merge. A revert or a repair has none.
-#[derive(Default)]
-pub struct Counters {
-    /// The lower-case table and column of each value that a trigger of either side counts.
-    columns: BTreeSet<(String, String)>,
-    /// The counters that depend on other rows.
-    pub recounts: Vec<Recount>,
+/// The lower-case names of a table and a column.
+type Name = (String, String);
+
+/// The inputs of the triggers that count in one column. All names are in lower case.
+#[derive(Default, PartialEq)]
+struct Counter {
+    /// The tables whose rows are counted or looked up.
+    sources: BTreeSet<String>,
+    /// The names in the statements, which include all columns that they read.
+    names: BTreeSet<String>,
+    /// The tables that a statement reads beside the table of its trigger.
+    joined: BTreeSet<String>,
 }
 
+impl Counter {
+    fn all(schema: &Schema) -> BTreeMap<Name, Counter> {
+        let mut counters = BTreeMap::<Name, Counter>::new();
+        for trigger in schema.rows.iter().filter_map(|row| Trigger::parse(row)) {
+            for write in trigger.counting(schema) {
+                let own = write.table.name.to_ascii_lowercase();
+                let counter = counters.entry((own.clone(), write.column.clone())).or_default();
+                // A row's own revision number counts events, which no rows record.
+                for part in [write.statement, &trigger.when].into_iter().filter(|_| !write.writes_own_row()) {
+                    let read =
+                        names(part).skip_while(|name| name != "from").filter(|name| schema.table(name).is_some());
+                    counter.joined.extend(read.filter(|name| *name != trigger.table && *name != own));
+                    counter.sources.extend(counter.joined.iter().chain([&trigger.table]).cloned());
+                    counter.names.extend(names(part));
+                }
+            }
+        }
+        counters
+    }
+}
+
+/// The counters of both sides, each with true if the sides' changes of its inputs overlap.
+#[derive(Default)]
+pub struct Counters(BTreeMap<Name, (Counter, bool)>);
+
 impl Counters {
-    /// Finds the counters in the schemas of the base, of ours and of theirs. `edited` has the
-    /// tables that we and that they have changed.
-    pub fn find(schemas: [&Schema; 3], edited: [&HashSet<String>; 2], rules: &Rules) -> Counters {
-        let mut sides = schemas.map(Counter::all);
-        let columns: BTreeSet<_> = sides[1..].iter().flat_map(|side| side.keys().cloned()).collect();
-        let recounts = columns.iter().filter_map(|name @ (table, column)| {
-            let rule = rules.own(table, column);
-            let recount = Recount::new(sides.each_mut().map(|side| side.remove(name)), edited, rule.is_some())?;
-            let is_shared = !rules.is_local(table) && !recount.counter.sources.iter().any(|name| rules.is_local(name));
-            (is_shared && matches!(rule, None | Some(Rule::Sum))).then_some(recount)
-        });
-        Counters { recounts: recounts.collect(), columns }
+    /// Returns the counters of one schema.
+    pub fn of(schema: &Schema) -> Counters {
+        Counters(Counter::all(schema).into_iter().map(|(name, counter)| (name, (counter, false))).collect())
+    }
+
+    /// Finds the counters in the schemas of the base, of ours and of theirs. `edited` has the tables
+    /// that we and that they have changed.
+    pub fn find(schemas: [&Schema; 3], edited: [&HashSet<String>; 2]) -> Counters {
+        let ([base, mut ours, mut theirs], mut found) = (schemas.map(Counter::all), BTreeMap::new());
+        for name in BTreeSet::from_iter(ours.keys().chain(theirs.keys()).cloned()) {
+            let (ours, theirs) = (ours.remove(&name), theirs.remove(&name));
+            let [is_new_here, is_new_there] = [&ours, &theirs].map(|side| side.as_ref() != base.get(&name));
+            // The merge drops the triggers that one side has dropped.
+            let counter = if is_new_there { theirs } else { ours }.unwrap_or_default();
+            let changes =
+                |inputs: &BTreeSet<String>| edited.map(|side| inputs.iter().any(|table| side.contains(table)));
+            let [here, there] = changes(&counter.sources);
+            let overlaps = here && is_new_there
+                || there && is_new_here
+                || here && there && changes(&counter.joined).contains(&true);
+            found.insert(name, (counter, overlaps));
+        }
+        Counters(found)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Returns true if a trigger counts in the column.
     pub fn has(&self, table: &str, column: &str) -> bool {
-        self.columns.contains(&(table.to_ascii_lowercase(), column.to_ascii_lowercase()))
+        self.0.contains_key(&(table.to_ascii_lowercase(), column.to_ascii_lowercase()))
     }
 
-    /// Returns true if the column needs no merged value, because a recount will supply it.
-    pub fn supplies(&self, table: &str, column: &str) -> bool {
-        self.recounts.iter().any(|recount| recount.counter.is(table, column) && recount.supplies_values())
+    /// Notes a row that both sides have changed. For each side, `updated` has the lower-case columns
+    /// of its update, or `None` if it has inserted or deleted the row.
+    pub fn note_shared_row(&mut self, table: &str, updated: &[Option<Vec<String>>; 2]) {
+        let table = table.to_ascii_lowercase();
+        // A row may survive its deletion, whichever column the other side has updated.
+        let may_survive = updated.iter().flatten().count() == 1;
+        for ((own, column), (counter, overlaps)) in &mut self.0 {
+            let is_read = |name: &String| counter.names.contains(name) && (own, column) != (&table, name);
+            *overlaps |= counter.sources.contains(&table)
+                && (may_survive || updated.iter().flatten().all(|names| names.iter().any(is_read)))
+                || *own == table && !counter.sources.is_empty() && may_survive;
+        }
+    }
+
+    /// Returns a conflict for each counter that may be wrong after the `resolved` conflicts.
+    pub fn conflicts(&self, resolved: &[Conflict], rules: &Rules, policy: Policy) -> Vec<Conflict> {
+        // `note_shared_row` has seen the conflicts between two changes, but not those of an upgrade.
+        let others = resolved.iter().filter(|conflict| conflict.kind != Kind::Both || conflict.op.is_none());
+        let affected = BTreeSet::from_iter(others.map(|conflict| conflict.table.to_ascii_lowercase()));
+        let mut doubtful = BTreeSet::<&Name>::new();
+        // A counter may add up another one, so each pass can find further ones.
+        for (name @ (table, column), (Counter { sources, names, .. }, overlaps)) in self.0.iter().flat_map(|_| &self.0)
+        {
+            let tables = || sources.iter().chain([table]);
+            let is_affected = !sources.is_empty() && tables().any(|name| affected.contains(name))
+                || doubtful.iter().any(|(table, column)| sources.contains(table) && names.contains(column));
+            let is_summed = || {
+                matches!(rules.own(table, column), None | Some(Rule::Sum)) && !tables().any(|name| rules.is_local(name))
+            };
+            doubtful.extend(((*overlaps || is_affected) && is_summed()).then_some(name));
+        }
+        Vec::from_iter(doubtful.into_iter().map(|(table, column)| {
+            let reason = format!(
+                "the counter {table}.{column} may be wrong, because both sides' changes of the counted rows overlap; \
+                 recompute it after the merge"
+            );
+            Conflict {
+                resolution: policy.resolution(),
+                ..Conflict::new(Kind::Counter, table, object_key("column", column), Some(reason))
+            }
+        }))
     }
 }

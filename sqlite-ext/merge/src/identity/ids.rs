@@ -67,6 +67,12 @@ pub fn tables_with_ids(schema: &Schema) -> impl Iterator<Item = &Arc<Table>> {
     schema.tables.iter().filter(|table| table.kind == TableKind::Ordinary && table.rowid_alias.is_some())
 }
 
+/// Returns true if the table has a unique index, which an INTEGER PRIMARY KEY is not.
+pub fn has_unique_key(schema: &Schema, table: &str) -> bool {
+    let mut objects = schema.rows.iter().filter(|row| row.table_name.eq_ignore_ascii_case(table));
+    objects.any(|row| row.kind == "index" && row.sql.as_ref().is_none_or(|sql| has_keyword(sql, "unique")))
+}
+
 /// Returns the ids of a table's rows that have a change of this kind.
 pub fn changed_ids(changes: &Spool, table: &str, op: Op) -> Result<Vec<i64>> {
     let mut ids = Vec::new();
@@ -83,7 +89,7 @@ pub fn changed_ids(changes: &Spool, table: &str, op: Op) -> Result<Vec<i64>> {
 /// The rows of a table in a snapshot.
 pub struct RowsById {
     pub snapshot: Snapshot,
-    table: Arc<Table>,
+    pub table: Arc<Table>,
 }
 
 impl RowsById {
@@ -104,13 +110,6 @@ impl RowsById {
         let Some(database) = Database::open(&self.snapshot)? else { return Ok(None) };
         let Some((page, index)) = database.seek(self.table.root, id)? else { return Ok(None) };
         Ok(Some(full_payload(&database, &page.cell(index)?)?.to_vec()))
-    }
-
-    /// Returns true if the table has a unique key beside its id.
-    pub fn has_unique_key(&self) -> Result<bool> {
-        let schema = schema_of(&self.snapshot)?;
-        let mut objects = schema.rows.iter().filter(|row| row.table_name.eq_ignore_ascii_case(&self.table.name));
-        Ok(objects.any(|row| row.kind == "index" && row.sql.as_ref().is_none_or(|sql| has_keyword(sql, "unique"))))
     }
 
     /// Clears the ids that have no row.

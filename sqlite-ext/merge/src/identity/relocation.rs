@@ -16,8 +16,6 @@ use crate::search;
 
 /// Rows pass through ids from here on, so that they can exchange theirs. A REAL holds them exactly.
 const TEMPORARY_IDS: i64 = (1 << 52) + (1 << 51);
-/// The most ids in a statement.
-const BATCH: usize = 500;
 
 /// Returns a draft in which the rows have moved.
 pub fn relocated(snapshot: &Snapshot, ids: &NewIds, rules: &Rules) -> Result<Snapshot> {
@@ -36,16 +34,13 @@ pub fn relocate(db: &Connection, snapshot: &Snapshot, ids: &NewIds, rules: &Rule
         return Ok(());
     }
     let (mut plan, columns) =
-        plan_relocation(snapshot, &constraints::read(db, snapshot, rules)?, ids.rows().collect())?;
+        plan_relocation(snapshot, &constraints::read(db, snapshot, rules)?, rules, ids.rows().collect())?;
     search::update::begin(db, &plan.searches)?;
     for (table, ids) in ids.tables() {
         let failed = |error| HostError::from(error).context(format!("cannot give rows of {table} their new ids"));
         let away = Vec::from_iter(ids.keys().copied().zip(TEMPORARY_IDS..));
         let back = Vec::from_iter((TEMPORARY_IDS..).zip(ids.values().copied()));
-        for column in &columns[table] {
-            let mut batches = away.chunks(BATCH).chain(back.chunks(BATCH));
-            batches.try_for_each(|batch| db.execute_batch(&update(column, batch))).map_err(failed)?;
-        }
+        [away, back].iter().try_for_each(|ids| update(db, &columns[table], ids)).map_err(failed)?;
         if db.prepare("SELECT 1 FROM main.sqlite_schema WHERE name = 'sqlite_sequence'")?.exists([])? {
             db.execute(
                 "UPDATE main.sqlite_sequence SET seq = max(seq, ?) WHERE name = ?",
@@ -60,11 +55,17 @@ pub fn relocate(db: &Connection, snapshot: &Snapshot, ids: &NewIds, rules: &Rule
     })
 }
 
-/// Returns the statement that replaces ids in a column. One without affinity may hold them as text.
-fn update((table, column): &(String, String), ids: &[(i64, i64)]) -> String {
-    let (table, column) = (quote_identifier(table), quote_identifier(column));
-    let cases =
-        String::from_iter(ids.iter().map(|(old, new)| format!(" WHEN {old} THEN {new} WHEN '{old}' THEN '{new}'")));
-    let old = Vec::from_iter(ids.iter().map(|(old, _)| format!("{old}, '{old}'"))).join(", ");
-    format!("UPDATE OR ABORT main.{table} SET {column} = CASE {column}{cases} END WHERE {column} IN ({old})")
+/// Replaces ids in columns. One without affinity may hold them as text.
+fn update(db: &Connection, columns: &[(String, String)], ids: &[(i64, i64)]) -> rusqlite::Result<()> {
+    db.execute_batch("CREATE TEMP TABLE IF NOT EXISTS maniac_ids(old PRIMARY KEY, new) WITHOUT ROWID")?;
+    let mut insert = db.prepare("INSERT INTO temp.maniac_ids VALUES (?1, ?2), (?1 || '', ?2 || '')")?;
+    ids.iter().try_for_each(|pair| insert.execute(*pair).map(drop))?;
+    for (table, column) in columns {
+        let (table, column) = (quote_identifier(table), quote_identifier(column));
+        db.execute_batch(&format!(
+            "UPDATE OR ABORT main.{table} SET {column} = (SELECT new FROM temp.maniac_ids WHERE old = +{table}.{column}) \
+             WHERE {column} IN (SELECT +old FROM temp.maniac_ids)"
+        ))?;
+    }
+    search::update::drop_temp_table(db, "maniac_ids")
 }

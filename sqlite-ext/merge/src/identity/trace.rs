@@ -8,10 +8,11 @@ use maniac_base::{BranchId, Version, checksum};
 use maniac_changeset::Op;
 use maniac_store::{Entry, Parents, Snapshot, StoreError};
 
-use super::ids::{NewIds, RowsById};
+use super::ids::{NewIds, RowsById, has_unique_key};
 use super::ledger::{Ledger, merge_event};
 use crate::error::Result;
 use crate::planner::integer_key;
+use crate::schema_cache::schema_of;
 use crate::spool::each;
 
 /// The most merges whose other side is searched for the origin of a row.
@@ -70,7 +71,7 @@ fn moved(ids: &Ids, changes: &BTreeMap<i64, Option<i64>>) -> Ids {
 /// are the same row.
 fn overwritten([before, after]: [&RowsById; 2], mut vacated: Vec<i64>, updated: &[i64]) -> Result<Vec<i64>> {
     let (mut by_content, mut found) = (HashMap::new(), Vec::new());
-    if !before.has_unique_key()? {
+    if !has_unique_key(&*schema_of(&before.snapshot)?, &before.table.name) {
         return Ok(found);
     }
     for &id in updated {

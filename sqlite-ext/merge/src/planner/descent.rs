@@ -59,7 +59,14 @@ fn pairs(
     merges: &mut usize,
 ) -> Result<Vec<(TableMatch, bool)>, MergeError> {
     let pairs = match_tables(base.1, side.1);
-    let traced = pairs.iter().any(is_guessed).then(|| trace(base, side.0, merges)).flatten();
+    let traced = pairs
+        .iter()
+        .any(is_guessed)
+        .then(|| match is_reverted(base.0, side.0) {
+            true => trace(side, base.0, None, merges).map(|forward| inverted(forward, base.1)),
+            false => trace(base, side.0, Some(renames), merges),
+        })
+        .flatten();
     let correct = |pair: TableMatch| {
         if !is_guessed(&pair) {
             return Ok((pair, false));
@@ -73,9 +80,27 @@ fn pairs(
     pairs.into_iter().map(correct).collect()
 }
 
+/// Returns true if the side precedes the base, as the source of an undo does.
+fn is_reverted(base: &Snapshot, side: &Snapshot) -> bool {
+    side.version() < base.version() && !base.is_draft()
+}
+
+/// Turns a trace that ends at the `newer` schema into one that starts there.
+fn inverted(forward: Traced, newer: &Schema) -> Traced {
+    Traced::from_iter(forward.into_iter().filter_map(|(name, (old, columns))| {
+        let columns = (0..old.columns.len()).map(|n| columns.iter().position(|from| *from == Some(n)));
+        Some((old.name.clone(), (newer.table(&name)?.clone(), columns.collect())))
+    }))
+}
+
 /// Follows the ancestor's tables through each schema change. Returns `None` if the history is
 /// pruned or unreadable.
-fn trace((base, base_schema): State<'_>, side: &Snapshot, merges: &mut usize) -> Option<Traced> {
+fn trace(
+    (base, base_schema): State<'_>,
+    side: &Snapshot,
+    renames: Option<&[Rename]>,
+    merges: &mut usize,
+) -> Option<Traced> {
     // The log does not have the schema changes of a virtual merge.
     for draft in [base, side].into_iter().filter(|snapshot| snapshot.is_draft()) {
         if schema_of(draft).ok()?.rows != schema_of(draft.original()).ok()?.rows {
@@ -91,10 +116,11 @@ fn trace((base, base_schema): State<'_>, side: &Snapshot, merges: &mut usize) ->
         (since, schema) = (version, schema_at(side, version)?);
         let is_plain = !match_tables(base_schema, &schema).iter().any(is_guessed);
         let merged = (!is_plain).then(|| through_merge((base, base_schema), (side, version), &schema, merges));
-        traced =
-            merged.flatten().or_else(|| step(&traced, (base, base_schema), (&snapshot_at(side, version)?, &schema)))?;
+        traced = merged
+            .flatten()
+            .or_else(|| step(&traced, renames, (base, base_schema), (&snapshot_at(side, version)?, &schema)))?;
     }
-    // The side of a revert precedes its base, and the log cannot be traced backwards.
+    // A virtual base may be newer than the side.
     if side.version() < since {
         return None;
     }
@@ -104,7 +130,7 @@ fn trace((base, base_schema): State<'_>, side: &Snapshot, merges: &mut usize) ->
         if !entry.schema.is_empty() || entry.derived && entry.references.is_none() {
             let (before, after) = (snapshot_at(side, entry.base)?, snapshot_at(side, entry.version)?);
             let next = schema_of(&after).ok()?;
-            let kept = step(&traced, (&before, &schema), (&after, &next))?;
+            let kept = step(&traced, renames, (&before, &schema), (&after, &next))?;
             traced.retain(|_, (origin, _)| !kept.values().any(|(other, _)| Arc::ptr_eq(origin, other)));
             if !traced.is_empty() {
                 dropped.push((traced, before, schema));
@@ -114,7 +140,7 @@ fn trace((base, base_schema): State<'_>, side: &Snapshot, merges: &mut usize) ->
     }
     // A table that was rebuilt in several transactions continues from its state before the drop.
     for (tables, before, old_schema) in dropped {
-        for (name, origin) in step(&tables, (&before, &old_schema), (side, &schema))? {
+        for (name, origin) in step(&tables, renames, (&before, &old_schema), (side, &schema))? {
             if tables.contains_key(&name) {
                 traced.entry(name).or_insert(origin);
             }
@@ -133,12 +159,12 @@ fn schema_at(lineage: &Snapshot, version: Version) -> Option<Arc<Schema>> {
 }
 
 /// Advances the trace across one schema change.
-fn step(traced: &Traced, before: State<'_>, after: State<'_>) -> Option<Traced> {
+fn step(traced: &Traced, renames: Option<&[Rename]>, before: State<'_>, after: State<'_>) -> Option<Traced> {
     let mut next = Traced::new();
     for pair in match_tables(before.1, after.1) {
         if let (Some((origin, columns)), Some(new)) =
             (pair.old.as_ref().and_then(|old| traced.get(&old.name)), &pair.new)
-            && let Some(proved) = prove(before.0, after.0, &pair, &[]).ok()?
+            && let Some(proved) = prove(before.0, after.0, &pair, renames).ok()?
         {
             next.insert(new.name.clone(), (origin.clone(), proved.iter().map(|before| columns[(*before)?]).collect()));
         }
@@ -198,7 +224,7 @@ fn namesakes<T>(
 }
 
 /// Returns the ancestor's column for each column. The evidence, in order of precedence, is the
-/// caller's renames, the log, the data and the name. Returns `None` if the table does not descend
+/// caller's renames, the log and the name. Returns `None` if the table does not descend
 /// from the ancestor's.
 fn origins(
     base: &Snapshot,
@@ -212,7 +238,7 @@ fn origins(
         Some((_, known)) => Some(known.clone()),
         // The log shows that the table was created under its new name.
         None if traced.is_some() && !old.name.eq_ignore_ascii_case(&new.name) => None,
-        None => prove(base, side, pair, renames)?,
+        None => prove(base, side, pair, (!is_reverted(base, side)).then_some(renames))?,
     };
     if known.is_none() && !renames.iter().any(|rename| rename.is_of_table(pair)) {
         return Ok(None);

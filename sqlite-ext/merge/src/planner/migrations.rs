@@ -13,6 +13,9 @@ use super::lineages::SideTable;
 use super::renames::schema_cookie;
 use super::scan::count_rows;
 use super::written_columns::WrittenColumns;
+use crate::error::MergeError;
+use crate::release::identity::Stamp;
+use crate::rules::Rules;
 
 /// One branch's side of a table.
 #[derive(Clone, Copy)]
@@ -21,8 +24,6 @@ pub struct Side<'m> {
     pub schema: &'m Schema,
     pub table: &'m SideTable,
     pub written: &'m WrittenColumns,
-    /// True if the side's new columns are dropped ones that come back. Later rows get the default.
-    pub restores: bool,
 }
 
 /// A table in the ancestor.
@@ -30,6 +31,7 @@ pub struct Ancestor<'m> {
     pub snapshot: &'m Snapshot,
     pub schema: &'m Schema,
     pub table: &'m Table,
+    pub rules: &'m Rules,
 }
 
 impl Ancestor<'_> {
@@ -51,11 +53,10 @@ impl Ancestor<'_> {
             if !has_rows {
                 continue;
             }
-            let repeated = self.backfilled(other)?;
+            let repeated = self.backfilled(other, false)?;
             let is_own = |column: &&str| !repeated.iter().any(|known| known.eq_ignore_ascii_case(column));
-            let is_also_added =
-                |column: &&str| self.is_added(migrated, column) && (migrated.restores || self.is_added(other, column));
-            let mut backfilled = self.backfilled(migrated)?.into_iter().filter(is_own);
+            let is_also_added = |column: &&str| self.is_added(migrated, column) && self.is_added(other, column);
+            let mut backfilled = self.backfilled(migrated, false)?.into_iter().filter(is_own);
             if let Some(column) = backfilled.find(|column| !is_also_added(column)) {
                 return Ok(Some(format!(
                     "column \"{column}\" backfilled {missed} (merge with a policy, then repeat the backfill)"
@@ -66,11 +67,26 @@ impl Ancestor<'_> {
             {
                 return Ok(Some(format!(
                     "columns \"{one}\" and \"{two}\" exchanged their positions or their names {missed} (a policy \
-                     matches them by name; give renames in the third argument of maniac_merge)"
+                     matches them by name; give renames with --rename, or in the third argument of maniac_merge)"
                 )));
             }
         }
         Ok(None)
+    }
+
+    /// Describes a migration after a mistake that has missed the values which its undo restores.
+    pub fn later_migration(&self, later: Side<'_>, undo: Side<'_>) -> Result<Option<String>, MergeError> {
+        if !undo.written.has_rows_of(undo.table) {
+            return Ok(None);
+        }
+        let renamed = self.renamed_to(later).map(|name| format!("renamed it to \"{name}\", and reused its name"));
+        let is_recorded = later.written.has_rows_of(later.table)
+            && Stamp::read(self.snapshot, self.schema)? != Stamp::read(later.snapshot, later.schema)?;
+        let backfilled =
+            self.backfilled(later, is_recorded)?.pop().map(|column| format!("backfilled the column \"{column}\""));
+        Ok(renamed.or(backfilled).map(|step| {
+            format!("a later migration may have {step} (a policy restores the rows as they were; then migrate them)")
+        }))
     }
 
     /// Returns the new name of the table, if it was renamed and another table has taken its name.
@@ -95,9 +111,9 @@ impl Ancestor<'_> {
     /// and it is new, has another affinity, or has moved towards the end. A column that was
     /// replaced under its old name may show none of this, so a column also counts if the side has
     /// changed the schema and updated it in most rows.
-    fn backfilled<'s>(&self, side: Side<'s>) -> Result<Vec<&'s str>, HistoryError> {
+    fn backfilled<'s>(&self, side: Side<'s>, is_recorded: bool) -> Result<Vec<&'s str>, HistoryError> {
         let Some(origins) = &side.table.columns else { return Ok(Vec::new()) };
-        let has_migrated = self.has_migrated(side);
+        let has_migrated = is_recorded || self.has_migrated(side);
         let mut names = Vec::new();
         for (index, column) in side.table.table.columns.iter().enumerate() {
             let updates = side.written.updates(side.table, index);
@@ -108,7 +124,9 @@ impl Ancestor<'_> {
             if updates > 1
                 && (is_replaced || has_migrated && count_rows(self.snapshot, self.table, 2 * updates)? < 2 * updates)
             {
-                names.push(column.name.as_str());
+                names.extend(
+                    self.rules.default_of(&side.table.table.name, &column.name).is_none().then_some(&*column.name),
+                );
             }
         }
         Ok(names)

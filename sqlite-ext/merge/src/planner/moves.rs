@@ -8,8 +8,8 @@
 //!   5       "d"      "new"    UPDATE "d" to "new"    the row at 5 is at 4 there, INSERT "new"
 //! ```
 //!
-//! A row that has both moved and changed is recognized if it follows the same moved row as before
-//! and at least half of its columns are unchanged.
+//! The values of such a row are its only identity. A row that has both moved and changed counts as
+//! deleted and inserted, which is a conflict if the other side has changed it too.
 //!
 //! A merge also renumbers full-text documents. An application may choose their rowids, so they
 //! count as moved only on a side that has received the ancestor through a merge. Such a move is
@@ -19,7 +19,7 @@
 //! new rows get unused rowids. The merged changes are then translated to the rowids of the side
 //! that they are applied to.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use maniac_base::Value;
@@ -49,6 +49,8 @@ pub struct Moves {
     theirs: HashMap<Part, Moved>,
     /// The first rowid above all that are in use.
     free: HashMap<Part, i64>,
+    /// The lineages in which both sides have changed a row that one side may also have moved.
+    pub unmatched: BTreeSet<usize>,
 }
 
 /// The side whose rows a changeset will be applied to.
@@ -110,6 +112,7 @@ pub fn extract(
     };
     let (mut moved_here, mut moved_there, mut free) = (HashMap::new(), HashMap::new(), HashMap::new());
     let (mut our_parts, mut their_parts) = (BTreeMap::new(), BTreeMap::new());
+    let mut unmatched = BTreeSet::new();
     let (edited_here, edited_there) = (here.edited(lineages), there.edited(lineages));
     for (part, images) in edited_here {
         // Any move has both an old and a new row image.
@@ -140,6 +143,7 @@ pub fn extract(
                 false => true,
             });
         }
+        unmatched.extend((one.may_have_moved(&other) || other.may_have_moved(&one)).then_some(part.0));
         let mut next = last + 1;
         our_parts.insert(part, one.encode(&mut next));
         their_parts.insert(part, other.encode(&mut next));
@@ -153,6 +157,7 @@ pub fn extract(
         ours: moved_here,
         theirs: moved_there,
         free,
+        unmatched,
     })
 }
 
@@ -233,36 +238,22 @@ fn moves(before: &Rows, after: &Rows) -> Moved {
     after.iter().filter_map(|(rowid, row)| Some((from(row)?, *rowid))).collect()
 }
 
-/// Adds the rows that have moved and changed.
-fn add_changed(moved: &mut Moved, before: &Rows, after: &Rows, columns: usize) {
-    let (mut left, mut neighbour) = (HashMap::<_, VecDeque<i64>>::new(), None);
-    let taken: HashSet<i64> = moved.values().copied().collect();
-    for rowid in after.keys() {
-        match taken.contains(rowid) {
-            true => neighbour = Some(*rowid),
-            false => left.entry(neighbour).or_default().push_back(*rowid),
-        }
-    }
-    neighbour = None;
-    for (rowid, row) in before {
-        if let Some(now) = moved.get(rowid) {
-            neighbour = Some(*now);
-            continue;
-        }
-        let Some(candidates) = left.get_mut(&neighbour) else { continue };
-        if let Some(at) = candidates.iter().position(|candidate| alike(row, &after[candidate], columns)) {
-            moved.insert(*rowid, candidates[at]);
-            candidates.drain(..=at);
-        }
-    }
-}
-
-fn alike(one: &[u8], other: &[u8], columns: usize) -> bool {
-    let (Ok(one), Ok(other)) = (Record::parse(one, columns), Record::parse(other, columns)) else { return false };
-    one.fields().zip(other.fields()).filter(|(one, other)| one == other).count() * 2 >= columns
-}
-
 impl Edits {
+    /// Returns true if a row that `other` changes may be among the changed rows with new rowids.
+    fn may_have_moved(&self, other: &Edits) -> bool {
+        let Some(first) = self.moved.values().min() else { return false };
+        let updated = Vec::from_iter(self.updates.iter().map(|row| row.0).filter(|rowid| rowid > first));
+        let deleted =
+            self.deletes.iter().map(|row| row.0).filter(|_| !self.inserts.is_empty() || !self.updates.is_empty());
+        let doubtful: HashSet<i64> = deleted.chain(updated).collect();
+        other
+            .updates
+            .iter()
+            .map(|row| row.0)
+            .chain(other.deletes.iter().map(|row| row.0))
+            .any(|rowid| doubtful.contains(&rowid))
+    }
+
     /// Encodes the changes. Inserted rows get rowids from `next` on.
     fn encode(&self, next: &mut i64) -> Vec<u8> {
         let mut out = Writer::new();
@@ -367,10 +358,8 @@ impl Side<'_> {
             after.extend(new.map(|new| (rowid, whole(new))));
         }
         let may_have_moved = self.documents.may_have_moved || !self.documents.content.contains_key(&n);
-        let mut moved = if may_have_moved { moves(&before, &after) } else { Moved::new() };
-        if !moved.is_empty() {
-            add_changed(&mut moved, &before, &after, columns);
-        }
+        let moved = if may_have_moved { moves(&before, &after) } else { Moved::new() };
+
         let taken: HashSet<i64> = moved.values().copied().collect();
         let mut edits = Edits { columns, ..Edits::default() };
         for (rowid, old) in before {

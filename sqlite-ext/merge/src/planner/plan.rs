@@ -1,6 +1,6 @@
 //! The result of planning a merge: statements, changesets and conflicts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use maniac_base::Value;
 use maniac_sqlite_format::{Schema, quote_identifier};
@@ -18,6 +18,10 @@ use crate::spool::Spool;
 pub struct MergePlan {
     /// True if the source branch differs from the ancestor.
     pub source_changed: bool,
+    /// True for an undo, and for a merge into a followed file.
+    pub is_repair: bool,
+    /// The table and the id of each row that a repair inserts, and whose id a later row has taken.
+    pub reused_ids: Vec<(String, i64)>,
     /// The changeset that gives our rows their new ids. It is applied before `statements`.
     pub renumbering: Spool,
     /// The rows that `renumbering` moves.
@@ -57,7 +61,7 @@ pub struct MergePlan {
     pub appended_replayed: Spool,
     /// The row conflicts, for reporting.
     pub conflicts: Vec<Conflict>,
-    /// The values that have lost to newer ones by a rule. They are listed, but need no policy.
+    /// The values that have lost by a rule. They are listed, but need no policy.
     pub superseded: Vec<Conflict>,
     /// The values that triggers count.
     pub counted: Counters,
@@ -179,6 +183,7 @@ impl MergePlan {
         self.statements.is_empty()
             && (self.increments.rows() == 0 || self.changes.rows() > 0)
             && self.reshaped.is_empty()
+            && self.searches.is_empty()
             && self.numbers.is_empty()
             && self.counters.is_empty()
             && self.indexes.iter().all(|index| matches!(index.step, IndexStep::Write | IndexStep::Rebuild))
@@ -212,4 +217,22 @@ pub enum IndexStep {
     RebuildAfterConflicts,
     /// The shadow tables were written directly, so the module's cache is stale.
     Reread,
+}
+
+/// The changes that a repair leaves out. All names are in lower case.
+#[derive(Default)]
+pub struct Omitted {
+    /// True if only one table or row is selected.
+    pub is_selection: bool,
+    /// The changed tables outside the selection.
+    pub unselected: HashSet<String>,
+    /// The tables in which later writes have won, with the ids of the rows that stay as they are.
+    pub rows: HashMap<String, Vec<i64>>,
+}
+
+impl Omitted {
+    /// Returns true if only a part of the table's changes may remain.
+    pub fn has(&self, table: &str) -> bool {
+        self.is_selection || self.rows.contains_key(&table.to_ascii_lowercase())
+    }
 }

@@ -7,10 +7,11 @@ use maniac_store::Snapshot;
 
 use super::lineages::{Schemas, lineages};
 use super::plan::{Index, IndexStep, MergePlan, Renumbered};
-use super::renumbering::{Constraints, feeds, id_column};
+use super::renumbering::{Constraints, id_column};
 use super::tables::Decision;
-use super::virtual_tables::{Content, SearchInputs, virtual_tables};
+use super::virtual_tables::{Content, SearchInputs, feeds, virtual_tables};
 use crate::error::Result;
+use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
@@ -21,12 +22,14 @@ pub type IdColumns = HashMap<String, Vec<(String, String)>>;
 pub fn plan_relocation(
     snapshot: &Snapshot,
     constraints: &Constraints,
+    rules: &Rules,
     rows: Vec<Renumbered>,
 ) -> Result<(MergePlan, IdColumns)> {
     let (schema, unchanged) = (schema_of(snapshot)?, Spool::default());
     let lineages = lineages(&schema, match_tables(&schema, &schema), match_tables(&schema, &schema));
     let searches = SearchInputs {
         is_upgraded: false,
+        rules,
         schemas: &Schemas { base: schema.clone(), ours: schema.clone(), theirs: schema.clone() },
         snapshots: [snapshot; 3],
         changes: [&unchanged; 2],
@@ -47,11 +50,11 @@ pub fn plan_relocation(
             for (name, index) in &indexes {
                 match &index.content {
                     Content::External { table: content, .. }
-                        if content.eq_ignore_ascii_case(&table.name) || feeds(&schema, table, name) =>
+                        if content.eq_ignore_ascii_case(&table.name) || feeds(&schema, rules, table, name) =>
                     {
                         plan.indexes.push(Index { table: name.clone(), step: IndexStep::Rebuild });
                     }
-                    _ if !is_id || !feeds(&schema, table, name) => {}
+                    _ if !is_id || !feeds(&schema, rules, table, name) => {}
                     Content::Entries { columns: names, .. } => columns.push((name.clone(), names[0].clone())),
                     _ => columns.push((name.clone(), "rowid".into())),
                 }

@@ -1,7 +1,7 @@
 //! Proves renames between two snapshots. See docs/design/072-proving-renames.md.
 //!
 //! Two schemas alone only suggest a rename. A merge moves the other branch's values along it, so a
-//! rename counts only if the statement, the data or the caller confirms it. Any other change is a
+//! rename counts only if the history or the caller confirms it. Any other change is a
 //! drop and an addition, which conflicts with the other branch's writes.
 
 use std::collections::HashSet;
@@ -13,6 +13,7 @@ use maniac_history::{HistoryError, each_row};
 use maniac_sqlite_format::{Generated, Table, TableKind, TableText, same_statement};
 use maniac_store::Snapshot;
 
+use super::scan::count_rows;
 use crate::error::MergeError;
 
 /// The offset of the counter that every schema change increments (SQLite file format, 1.3.9).
@@ -62,79 +63,73 @@ pub fn is_guessed(pair: &TableMatch) -> bool {
 /// another name and is not proved to be the same table.
 ///
 /// Fails if the data contradicts a column's name, unless `renames` has a column of the table.
+/// An undo passes `None`, because misplaced values may be the very mistake.
 pub fn prove(
     before: &Snapshot,
     after: &Snapshot,
     pair: &TableMatch,
-    renames: &[Rename],
+    renames: Option<&[Rename]>,
 ) -> Result<Option<Vec<Option<usize>>>, MergeError> {
     let (Some(old), Some(new)) = (&pair.old, &pair.new) else { return Ok(None) };
     if !is_guessed(pair) || is_one_statement(before, after) {
         return Ok(Some(pair.columns.clone()));
     }
-    let (old_data, new_data) = digests((before, old), (after, new))?;
-    let has_same_data = |from: usize, to: usize| old_data[from].sum == new_data[to].sum;
-    let has_same_name = |from: usize, to: usize| old.columns[from].name.eq_ignore_ascii_case(&new.columns[to].name);
-    let guesses = || pair.columns.iter().enumerate().filter_map(|(to, from)| Some(((*from)?, to)));
-    if !old.name.eq_ignore_ascii_case(&new.name) {
-        let is_evidence = |to| new.key_position(to) == 0 || new.key.len() == new.columns.len();
-        if !guesses().any(|(from, to)| is_evidence(to) && !new_data[to].sample.is_empty() && has_same_data(from, to)) {
-            return Ok(None);
-        }
+    if !old.name.eq_ignore_ascii_case(&new.name) && !has_same_storage((before, old), (after, new))? {
+        return Ok(None);
     }
-    let mut columns = vec![None; new.columns.len()];
-    for (from, to) in guesses() {
+    let mut columns = Vec::from_iter(
+        new.columns.iter().map(|new| old.columns.iter().position(|old| old.name.eq_ignore_ascii_case(&new.name))),
+    );
+    for (from, to) in pair.columns.iter().enumerate().filter_map(|(to, from)| Some(((*from)?, to))) {
         let holds_no_own_data = new.key_position(to) != 0 || new.columns[to].generated != Generated::No;
-        if holds_no_own_data || has_same_name(from, to) && has_same_data(from, to) {
-            columns[to] = Some(from);
-        }
-    }
-    let sources: Vec<usize> = (0..old.columns.len()).filter(|from| !columns.contains(&Some(*from))).collect();
-    let targets: Vec<usize> = (0..columns.len()).filter(|to| columns[*to].is_none()).collect();
-    for &to in targets.iter().filter(|to| new_data[**to].varies) {
-        let matching: Vec<usize> = sources.iter().copied().filter(|from| has_same_data(*from, to)).collect();
-        if let [from] = matching[..]
-            && targets.iter().filter(|to| has_same_data(from, **to)).count() == 1
+        if (holds_no_own_data || is_altered_in_place((old, from), (new, to)))
+            && columns[to].is_none()
+            && !columns.contains(&Some(from))
         {
             columns[to] = Some(from);
         }
     }
-    let is_open = |&(from, to): &(usize, usize)| columns[to].is_none() && !columns.contains(&Some(from));
-    let overlap = |(from, to): (usize, usize)| old_data[from].sample.intersection(&new_data[to].sample).count();
-    let is_asserted = renames.iter().any(|rename| rename.column_in(pair).is_some());
-    // Without values, only the column order reveals a renamed column whose old name was reused.
-    let is_reused = |&(from, to): &(usize, usize)| {
-        let is_last = columns[to + 1..].iter().all(Option::is_none);
-        from < to
-            && is_last
-            && has_same_name(from, to)
-            && columns[from].is_none()
-            && has_same_data(from, from)
-            && old.columns[from].declared_type.eq_ignore_ascii_case(&new.columns[from].declared_type)
-            && !(0..old.columns.len()).any(|other| has_same_name(other, from))
-    };
-    if let Some((from, _)) = guesses().find(is_reused).filter(|_| !is_asserted) {
-        let (name, to) = (old.columns[from].name.clone(), new.columns[from].name.clone());
-        return Err(MergeError::AmbiguousRename { table: old.name.clone(), from: name.clone(), to, name });
-    }
-    for (from, to) in guesses().filter(|pair| !is_asserted && is_open(pair) && has_same_name(pair.0, pair.1)) {
-        let rivals = sources.iter().map(|other| (*other, to)).chain(targets.iter().map(|other| (from, *other)));
-        if let Some(rival) = rivals.filter(is_open).find(|rival| overlap(*rival) > overlap((from, to))) {
-            return Err(MergeError::AmbiguousRename {
-                table: old.name.clone(),
-                from: old.columns[rival.0].name.clone(),
-                to: new.columns[rival.1].name.clone(),
-                name: old.columns[from].name.clone(),
-            });
-        }
-    }
-    for (from, to) in guesses() {
-        let is_same = has_same_name(from, to) || is_altered_in_place((old, from), (new, to));
-        if is_same && columns[to].is_none() && !columns.contains(&Some(from)) {
-            columns[to] = Some(from);
-        }
+    if renames.is_some_and(|renames| renames.iter().all(|rename| rename.column_in(pair).is_none())) {
+        check_names((before, old), (after, new), &columns)?;
     }
     Ok(Some(columns))
+}
+
+/// Fails if the values of a column that has kept its name seem to be in another column.
+fn check_names(
+    before @ (_, old): (&Snapshot, &Table),
+    after @ (_, new): (&Snapshot, &Table),
+    columns: &[Option<usize>],
+) -> Result<(), MergeError> {
+    let (old_data, new_data) = (sample(before)?, sample(after)?);
+    let overlap = |(from, to): (usize, usize)| old_data[from].intersection(&new_data[to]).count();
+    for (from, to) in columns.iter().enumerate().filter_map(|(to, from)| Some(((*from)?, to))) {
+        let is_open = |from: usize, to: usize| old_data[from] != new_data[to];
+        let sources = (0..old.columns.len())
+            .filter(|other| columns.iter().position(|its| *its == Some(*other)).is_none_or(|to| is_open(*other, to)));
+        let targets = (0..columns.len()).filter(|other| columns[*other].is_none_or(|from| is_open(from, *other)));
+        let mut rivals = sources.map(|other| (other, to)).chain(targets.map(|other| (from, other)));
+        // Without values, only the column order reveals a renamed column whose old name was reused.
+        let is_reused = from < to
+            && columns[to + 1..].iter().all(Option::is_none)
+            && columns[from].is_none()
+            && !is_open(from, from)
+            && old.columns[from].declared_type.eq_ignore_ascii_case(&new.columns[from].declared_type);
+        let own = overlap((from, to));
+        if let Some(rival) = is_reused.then_some((from, from)).or_else(|| rivals.find(|rival| overlap(*rival) > own)) {
+            let [from, to, name] =
+                [&old.columns[rival.0], &new.columns[rival.1], &old.columns[from]].map(|column| column.name.clone());
+            return Err(MergeError::AmbiguousRename { table: old.name.clone(), from, to, name });
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if a table has kept its row of the schema and its root page, which a drop clears.
+fn has_same_storage((before, old): (&Snapshot, &Table), (after, new): (&Snapshot, &Table)) -> Result<bool, MergeError> {
+    Ok((old.root, old.schema_rowid) == (new.root, new.schema_rowid)
+        && count_rows(before, old, 1)? > 0
+        && before.page(old.root).ok() == after.page(new.root).ok())
 }
 
 /// Returns true if a single statement has changed the schema, which cannot both drop and add.
@@ -162,57 +157,23 @@ fn is_altered_in_place((old, from): (&Table, usize), (new, to): (&Table, usize))
         && same_statement(before_column.definition, after_column.definition)
 }
 
-/// Summarises one column over the rows that both snapshots have.
-#[derive(Clone, Default)]
-struct Digest {
-    /// The sum of the hashes of key and value.
-    sum: u64,
-    first: Option<u64>,
-    /// A sample of the key-and-value hashes: the first ones whose value is not NULL.
-    sample: HashSet<u64>,
-    /// True if the column's values are not all equal, so that they cannot come from a default.
-    varies: bool,
-}
-
-fn digests(
-    before: (&Snapshot, &Table),
-    after: (&Snapshot, &Table),
-) -> Result<(Vec<Digest>, Vec<Digest>), HistoryError> {
-    let (mut old_keys, mut common) = (HashSet::new(), HashSet::new());
-    digest(before, &mut |key| {
-        old_keys.insert(key);
-        false
-    })?;
-    let new = digest(after, &mut |key| old_keys.contains(&key) && common.insert(key))?;
-    Ok((digest(before, &mut |key| common.remove(&key))?, new))
-}
-
-/// Digests each column over the rows whose key hash is selected. A rebuild renumbers the rows of a
-/// table without a key, so their position serves as the key.
-fn digest(
-    (snapshot, table): (&Snapshot, &Table),
-    select: &mut dyn FnMut(u64) -> bool,
-) -> Result<Vec<Digest>, HistoryError> {
+/// Returns for each column the hashes of key and value of its first values that are not NULL. A
+/// rebuild renumbers the rows of a table without a key, so their position serves as the key.
+fn sample((snapshot, table): (&Snapshot, &Table)) -> Result<Vec<HashSet<u64>>, HistoryError> {
     let stored: Vec<usize> = table.changeset_columns().map(|(column, _)| column).collect();
     let key: Vec<usize> =
         table.key.iter().filter_map(|part| stored.iter().position(|column| *column == part.column)).collect();
-    let (mut digests, mut position) = (vec![Digest::default(); table.columns.len()], 0);
+    let (mut samples, mut position) = (vec![HashSet::new(); table.columns.len()], 0);
     each_row(snapshot, table, &mut |_, values| {
         position += u64::from(key.is_empty());
         let key = key.iter().fold(position, |key, at| hash((key, hash_value(&values[*at]))));
-        if !select(key) {
-            return;
-        }
         for (column, value) in stored.iter().zip(&values) {
-            let (digest, hashed) = (&mut digests[*column], hash_value(value));
-            digest.sum = digest.sum.wrapping_add(hash((key, hashed)));
-            if !value.is_null() && digest.sample.len() < SAMPLE_ROWS {
-                digest.sample.insert(hash((key, hashed)));
+            if !value.is_null() && samples[*column].len() < SAMPLE_ROWS {
+                samples[*column].insert(hash((key, hash_value(value))));
             }
-            digest.varies |= *digest.first.get_or_insert(hashed) != hashed;
         }
     })?;
-    Ok(digests)
+    Ok(samples)
 }
 
 /// Hashes a value as text, because a new column type may turn 5 into '5' or 5.0.

@@ -15,10 +15,11 @@ use super::key::integer_key;
 use super::lineages::{Lineage, SideTable};
 use super::plan::{Index, IndexStep, MergePlan, Renumbered};
 use super::settings;
-use super::virtual_tables::{Content, mentions, virtual_tables};
+use super::virtual_tables::{Content, feeds, virtual_tables};
 use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
 use crate::key_filter::KeyFilter;
+use crate::rules::{Rule, Rules};
 use crate::spool::{Spool, each};
 
 /// One column of a foreign key. All names are in lower case.
@@ -49,16 +50,6 @@ impl Constraints {
 
     pub(super) fn renumbers(&self, lineage: &Lineage) -> bool {
         lineage.lowercase_name().is_some_and(|name| self.renumbered.contains(&name))
-    }
-
-    /// Returns true if a unique index of `table` would not allow a second copy of `row`.
-    fn is_unique(&self, table: &Table, row: Record<'_>) -> bool {
-        let columns = table.changeset_columns().zip(row.fields());
-        let nulls = Vec::from_iter(
-            columns.filter(|(_, field)| field.is_null()).map(|((_, column), _)| column.name.to_ascii_lowercase()),
-        );
-        let mut keys = self.unique_keys.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&table.name));
-        keys.any(|(_, key)| !key.iter().any(|column| nulls.contains(column)))
     }
 
     /// Returns true if both sides' equal new rows are separate rows, in a table without a key.
@@ -185,8 +176,6 @@ pub struct Inputs<'i> {
 /// The rows that both sides inserted into a table under the same ids.
 struct Collisions<'i> {
     table: &'i Table,
-    /// True if both sides have created the table.
-    is_new: bool,
     last_id: i64,
     /// The id, our row with its header, and their row.
     rows: Vec<(i64, (TableHeader<'i>, Record<'i>), Record<'i>)>,
@@ -206,11 +195,9 @@ impl Inputs<'_> {
         let mut renumbering = Renumbering::default();
         loop {
             let before = plan.renumbered.len();
-            for Collisions { table, is_new, last_id, rows, ids } in &mut tables {
+            for Collisions { table, last_id, rows, ids } in &mut tables {
                 rows.retain(|(old, (header, ours), theirs)| {
-                    // Equal rows in a table that both sides created are the initial rows of one
-                    // migration.
-                    let is_same = (*is_new || self.constraints.is_unique(table, *ours))
+                    let is_same = plan.rules.identity(&table.name).is_some()
                         && ours == theirs
                         && renumbering.record(header, *ours).is_none();
                     let Some(new) = last_id.checked_add(1).filter(|_| !is_same) else { return true };
@@ -223,7 +210,7 @@ impl Inputs<'_> {
             if plan.renumbered.len() == before {
                 break;
             }
-            renumbering = self.propagate(&tables);
+            renumbering = self.propagate(&tables, &plan.rules);
         }
         if !plan.renumbered.is_empty() {
             plan.renumbering = renumbering.rewrite(self.base_to_ours)?.correction;
@@ -280,11 +267,11 @@ impl Inputs<'_> {
             let last = last.map_err(|source| HistoryError::Schema { version: snapshot.version(), source })?;
             last_id = last_id.max(last.max(self.settings.max_counter(&table.name)).unwrap_or(0));
         }
-        Ok(Some(Collisions { table: &ours.table, is_new: lineage.base.is_none(), last_id, rows, ids: Ids::new() }))
+        Ok(Some(Collisions { table: &ours.table, last_id, rows, ids: Ids::new() }))
     }
 
     /// Applies each table's new ids to its id column, and to all columns that refer to that.
-    fn propagate(&self, tables: &[Collisions<'_>]) -> Renumbering {
+    fn propagate(&self, tables: &[Collisions<'_>], rules: &Rules) -> Renumbering {
         let (mut renumbering, indexes) = (Renumbering::default(), virtual_tables(self.schema));
         for Collisions { table, ids, .. } in tables.iter().filter(|table| !table.ids.is_empty()) {
             let mut pending = id_column(table).map_or_else(Vec::new, |id| self.constraints.referring(id));
@@ -294,7 +281,7 @@ impl Inputs<'_> {
                     pending.extend(
                         indexes
                             .keys()
-                            .filter(|index| feeds(self.schema, table, index))
+                            .filter(|index| feeds(self.schema, rules, table, index))
                             .map(|index| (index.clone(), ROWID.into())),
                     );
                 }
@@ -313,14 +300,6 @@ impl Inputs<'_> {
     }
 }
 
-/// Returns true if a trigger on `table` writes to a virtual table, whose rowids are then
-/// assumed to be the table's ids.
-pub fn feeds(schema: &Schema, table: &Table, index: &str) -> bool {
-    let mut triggers =
-        schema.rows.iter().filter(|row| row.kind == "trigger" && row.table_name.eq_ignore_ascii_case(&table.name));
-    triggers.any(|row| row.sql.as_deref().is_some_and(|sql| mentions(sql, index)))
-}
-
 /// Adds the remedy to the conflicts of rows that both sides have inserted under one id.
 pub fn explain_collisions(lineages: &[Lineage], constraints: Option<&Constraints>, conflicts: &mut [Conflict]) {
     for lineage in lineages.iter().filter(|lineage| !constraints.is_some_and(|known| known.renumbers(lineage))) {
@@ -328,6 +307,7 @@ pub fn explain_collisions(lineages: &[Lineage], constraints: Option<&Constraints
         let collides =
             |row: &&mut Conflict| row.kind == Kind::Both && row.op == Some(Op::Insert) && row.table == table.name;
         for conflict in conflicts.iter_mut().filter(collides).filter(|_| table.rowid_alias.is_some()) {
+            conflict.rules = vec![format!("{}={}", table.name, Rule::Renumber)];
             conflict.reason = Some(format!(
                 "both sides inserted a row into \"{}\" under one id (to keep both, give one another id; or, if only \
                  foreign keys hold these ids, run SELECT maniac_merge_rule({}, 'renumber'))",

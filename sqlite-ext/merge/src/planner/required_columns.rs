@@ -2,12 +2,14 @@
 
 use maniac_changeset::{Op, Target};
 use maniac_history::{columns, row};
+use maniac_sqlite_format::Affinity;
 
 use super::columns::MergedTable;
 use super::plan::MergePlan;
 use super::tables::Decision;
 use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
+use crate::rules::Rule;
 
 /// Returns a conflict for each such row. A policy could only discard it.
 pub fn incomplete_rows(decisions: &[Decision], plan: &MergePlan) -> Result<Vec<Conflict>> {
@@ -30,13 +32,22 @@ pub fn incomplete_rows(decisions: &[Decision], plan: &MergePlan) -> Result<Vec<C
                 names.iter().zip(new.values()).filter(|(_, value)| value.as_ref().is_some_and(|value| value.is_null()));
             if let Some((column, _)) = missing.find(|(name, _)| required.contains(&(table, name))) {
                 let reason = Some(format!(
-                    "new rows of \"{table}\" lack a value for the NOT NULL column \"{column}\" (upgrade first: run the \
-                     same migration on both branches, or give the column a default)"
+                    "new rows of \"{table}\" lack a value for the NOT NULL column \"{column}\" (give one with the rule \
+                     'default'{})",
+                    if plan.is_repair { "" } else { ", or run the same migration on both branches first" }
                 ));
-                conflicts.push(Conflict {
+                let mut declared = plan.tables.table(table).into_iter().flat_map(|table| &table.columns);
+                let is_text = declared.any(|known| known.name == *column && known.affinity == Affinity::Text);
+                let conflict = Conflict {
                     reason,
                     ..Conflict::of_change(Kind::Constraint, row(table, &names, &header, &change), None)
-                });
+                };
+                conflicts.push(
+                    conflict.advising(
+                        &format!("{table}.{column}"),
+                        &Rule::Default(if is_text { "''" } else { "0" }.into()),
+                    ),
+                );
             }
         })?;
     }

@@ -4,13 +4,14 @@ use std::collections::HashMap;
 
 use maniac_base::{Value, Version, checksum};
 use maniac_changeset::{Change, Op, TableHeader, push_value};
-use maniac_sqlite_format::{Schema, has_keyword};
+use maniac_sqlite_format::{Schema, Table, has_keyword};
 use maniac_sqlite_host::ForeignKey;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
 
 use crate::error::Result;
 use crate::rules::Rules;
+use crate::sync_check::references::likely_references;
 
 /// A table's name, and the encoded key of a row.
 pub type RowId = (String, Vec<u8>);
@@ -44,6 +45,19 @@ impl ReusedKeys {
         Ok(keys)
     }
 
+    /// Adds the undeclared columns that are named like references. They can only cause conflicts.
+    pub fn guess_references(&mut self, schema: &Schema) {
+        for (table, field, parent) in likely_references(schema) {
+            let (known, from_end) =
+                (self.references.entry(table.name.clone()).or_default(), table.changeset_columns().count() - field);
+            known.extend(known.iter().all(|(at, _)| *at != from_end).then(|| (from_end, parent.name.clone())));
+        }
+    }
+
+    pub fn has_references(&self, table: &str) -> bool {
+        self.references.contains_key(table)
+    }
+
     /// Returns the rows to which a change writes a reference.
     pub fn parents(&self, header: &TableHeader<'_>, change: &Change<'_>) -> impl Iterator<Item = RowId> {
         self.references.get(header.name).into_iter().flatten().filter_map(|(from_end, parent)| {
@@ -51,6 +65,20 @@ impl ReusedKeys {
             push_value(&mut key, &Value::Integer(value.as_integer().or_else(|| value.as_str()?.parse().ok())?));
             Some((parent.clone(), key))
         })
+    }
+
+    /// Returns a checksum of an inserted row without its id and its references to ids. Only the columns
+    /// that `table` has count, and `names` are those of the change.
+    pub fn fingerprint(&self, table: &Table, names: &[String], change: &Change<'_>) -> u64 {
+        let (references, count) = (self.references.get(&table.name), table.changeset_columns().count());
+        let own = table.changeset_columns().enumerate().filter(|(field, (n, _))| {
+            table.rowid_alias != Some(*n)
+                && !references.into_iter().flatten().any(|(from_end, _)| field + from_end == count)
+        });
+        let fields = own.filter_map(|(_, (_, column))| {
+            change.keyed().fields().nth(names.iter().position(|name| *name == column.name)?)
+        });
+        checksum(&Vec::from_iter(fields.flat_map(|field| field.bytes()).chain(table.name.as_bytes()).copied()))
     }
 
     /// Records a change. A row that comes back with the same values, as by a revert, is the same row.

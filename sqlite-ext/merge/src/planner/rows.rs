@@ -34,8 +34,7 @@ pub struct Sides<'m> {
     /// Present if rows that collide under an id are both kept.
     pub renumber: Option<&'m Constraints>,
     pub is_revert: bool,
-    /// `None` for a revert or a repair, whose policy decides whole rows.
-    pub rules: Option<&'m Rules>,
+    pub rules: &'m Rules,
     pub may_repeat: bool,
 }
 
@@ -114,7 +113,7 @@ impl<'m> Rows<'m> {
                 continue;
             }
             for null_key in [false, true] {
-                rows.shapes.insert((n, null_key), Shape::new(merged, lineage, null_key));
+                rows.shapes.insert((n, null_key), Shape::new(merged, lineage, null_key, sides.rules));
             }
             let name = |table: &Table| (table.name.to_ascii_lowercase(), n);
             rows.ours_by_name.extend(lineage.ours.as_ref().map(|present| name(&present.table)));
@@ -240,24 +239,22 @@ impl<'m> Rows<'m> {
         plan.appended = output.appended.0;
         plan.appended_replayed = replayed.appended.0;
         plan.conflicts.extend(output.conflicts);
-        plan.superseded = output.superseded;
+        plan.superseded.extend(output.superseded);
         plan.collisions = output.collisions;
         Ok(())
     }
 
     /// Tells the counters which rows both sides have changed, and returns the rules for those rows.
     fn value_rules(&self, changes: [&Keyed<'_>; 2], counters: &mut Counters) -> HashMap<Part, ValueRules<'m>> {
-        let Sides { rules: Some(rules), may_repeat, decisions, lineages, .. } = *self.sides else {
-            return HashMap::new();
-        };
+        let Sides { rules, may_repeat, decisions, lineages, .. } = *self.sides;
         let mut tables = HashMap::new();
         for key @ (part, _) in changes[1].keys() {
             let (Some(merged), shape) = (&decisions[part.0].merged, &self.shapes[part]) else { continue };
             tables.extend(shape.merges_by_column.then_some((*part, merged)));
-            if !counters.recounts.is_empty() {
+            if !counters.is_empty() {
                 let updated =
                     [(0, &shape.ours), (1, &shape.theirs)].map(|(n, side)| shape.updated(side, &changes[n][key]));
-                counters.recounts.iter_mut().for_each(|recount| recount.note_shared_row(&merged.table.name, &updated));
+                counters.note_shared_row(&merged.table.name, &updated);
             }
         }
         let context = Context { rules, counters, may_repeat };
@@ -283,7 +280,9 @@ impl<'m> Rows<'m> {
             Conflict { reason, ..Conflict::of_change(Kind::Both, self.describe(theirs), ours) }
         };
         if !merged.conflicting.is_empty() {
-            output.conflicts.push(conflict(&merged.conflicting, merged.reason.clone()));
+            output
+                .conflicts
+                .push(Conflict { rules: merged.rules.clone(), ..conflict(&merged.conflicting, merged.reason.clone()) });
         }
         for resolution in [Resolution::Replaced, Resolution::Omitted] {
             let fields =
@@ -291,7 +290,7 @@ impl<'m> Rows<'m> {
             if !fields.is_empty() {
                 output
                     .superseded
-                    .push(Conflict { resolution, ..conflict(&fields, Some("the newer value wins".into())) });
+                    .push(Conflict { resolution, ..conflict(&fields, Some("a rule has chosen the value".into())) });
             }
         }
     }
@@ -362,21 +361,15 @@ impl<'m> Rows<'m> {
                 let old = overlaid(&before, &our_new);
                 let shared = |n: usize| shape.ours[n].is_some() && shape.theirs[n].is_some();
                 let touched = |fields: &[Field<'_>]| (0..fields.len()).any(|n| shared(n) && fields[n].is_defined());
-                let disagree = |n: usize| {
-                    shared(n) && their_new[n].is_defined() && our_new[n].is_defined() && their_new[n] != our_new[n]
-                };
                 // A key that was spelled differently may belong to a row that has replaced the old
                 // one.
                 let is_respelled =
                     |n: usize| shape.key[n] != 0 && (their_new[n].is_defined() || our_new[n].is_defined());
                 if let Some(rules) = self.values.get(&part).filter(|_| !(0..old.len()).any(is_respelled)) {
-                    let merged = rules.merge(Some(&before), &our_new, &their_new);
+                    let merged = rules.merge(shape, Some(&before), &our_new, &their_new);
                     return self.write_merged((part, shape), theirs, &old, &merged, output);
                 }
-                let conflicting = match shape.merges_by_column && !(0..old.len()).any(is_respelled) {
-                    true => (0..old.len()).any(disagree),
-                    false => touched(&their_new) && touched(&our_new),
-                };
+                let conflicting = touched(&their_new) && touched(&our_new);
                 // A column that only one side has takes that side's value.
                 let with_theirs: Vec<Field<'_>> = (0..old.len())
                     .map(|n| if !shared(n) && their_new[n].is_defined() { their_new[n] } else { old[n] })

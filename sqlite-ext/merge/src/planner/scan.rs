@@ -41,6 +41,7 @@ pub fn changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeErr
 /// would read all interior pages of their tables.
 pub fn recent_changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeError> {
     let net = match from.version() <= to.version() {
+        _ if to.is_draft() => None,
         true => logged(from, to),
         false => logged(to, from).map(|forward| invert(&forward)).transpose()?,
     };

@@ -8,9 +8,12 @@ use maniac_diff::match_tables;
 use maniac_history::RowKey;
 use maniac_sqlite_format::{Schema, Table, TableKind};
 
+use super::diff::Diff;
 use super::lineages::Schemas;
+use super::renames::schema_cookie;
 use super::virtual_tables::{Content, virtual_tables};
 use crate::error::{MergeError, Result};
+use crate::rules::{Rule, Rules};
 use crate::spool::Spool;
 
 /// The choices that distinguish a repair from a merge of two branches.
@@ -18,13 +21,14 @@ use crate::spool::Spool;
 pub struct Scope {
     pub table: Option<String>,
     pub key: Option<String>,
-    /// The columns that change by their difference, as `table.column`.
-    pub counters: Vec<String>,
     /// True if a value that was changed and changed back is a conflict too.
     pub checks_each_version: bool,
     pub is_revert: bool,
-    /// True if counters change even though a later version has changed them by the same amounts.
-    pub is_confirmed: bool,
+    pub ignores_foreign_keys: bool,
+    /// True if restored rows have got new ids, so that a second run would not conflict.
+    pub has_new_ids: bool,
+    /// True if the repair runs although it seems to be a repetition, or rows have exchanged ids.
+    pub is_forced: bool,
     /// True if the plan may run much later, so that it should rebuild indexes and not copy them.
     pub is_script: bool,
 }
@@ -75,59 +79,57 @@ impl Scope {
         })?;
         Ok(is_redefined)
     }
-
-    /// Takes the updates of counters out of `changes`. In the result, each new record has the
-    /// amounts to add.
-    pub fn take_increments(&self, schemas: &Schemas, changes: &mut Spool) -> Result<Spool> {
-        let mut increments = changes.sibling();
-        if self.counters.is_empty() {
-            return Ok(increments);
-        }
-        let counters: Vec<_> = self.counters.iter().map(|name| find_counter(schemas, name)).collect::<Result<_>>()?;
-        *changes = changes.rewritten(&mut |out, header, change| {
-            let (Some(old), Some(new)) = (change.old, change.new) else { return out.push(&header, &change) };
-            let (mut rest, mut counted) = <([Vec<u8>; 2], [Vec<u8>; 2])>::default();
-            let undefined = Field::UNDEFINED.bytes();
-            for (n, (old, new)) in old.fields().zip(new.fields()).enumerate() {
-                let amount = counters.contains(&(header.name, n)).then(|| difference(old, new)).flatten();
-                counted[0].extend(if header.is_key(n) || amount.is_some() { old.bytes() } else { undefined });
-                if let Some(amount) = amount {
-                    push_value(&mut counted[1], &amount);
-                    rest.iter_mut().for_each(|record| record.extend(undefined));
-                } else {
-                    counted[1].extend(undefined);
-                    rest[0].extend(old.bytes());
-                    rest[1].extend(new.bytes());
-                }
-            }
-            for (spool, records) in [(out, rest), (&mut increments, counted)] {
-                let [old, new] = records.each_ref().map(|bytes| Record::parse(bytes, header.columns()).ok());
-                if new.is_some_and(|new| new.fields().any(|field| field.is_defined())) {
-                    spool.push(&header, &Change { old, new, ..change });
-                }
-            }
-        })?;
-        Ok(increments)
-    }
 }
 
-/// Returns a counter's table, and its field in a changeset.
-fn find_counter<'s>(schemas: &'s Schemas, name: &str) -> Result<(&'s str, usize)> {
-    let names = |table: &Table| {
-        Vec::from_iter(table.changeset_columns().map(|(_, column)| format!("{}.{}", table.name, column.name)))
-    };
-    let found = schemas.theirs.tables.iter().find_map(|table| {
-        let (columns, base, ours) = (names(table), schemas.base.table(&table.name)?, schemas.ours.table(&table.name)?);
-        let field = columns.iter().position(|column| column.eq_ignore_ascii_case(name))?;
-        let is_stable = names(base) == columns && names(ours).starts_with(&columns) && ours.key == table.key;
-        (is_stable && table.kind == TableKind::Ordinary && !table.key.is_empty()).then_some((&*table.name, field))
-    });
-    found.ok_or_else(|| {
-        MergeError::BadArgument(format!(
-            "\"{name}\" cannot be a counter: give table.column, of a table that has a primary key and still has the \
-             same columns"
-        ))
-    })
+/// Takes the updates of columns with the rule 'sum' out of their changes. In the result, each new
+/// record has the amounts to add.
+pub fn take_increments(
+    Diff { schemas, theirs: changes, snapshots: [base, ours, _], .. }: &mut Diff<'_>,
+    rules: &Rules,
+) -> Result<Spool> {
+    // VACUUM changes rowids, and counts as a change of the schema.
+    let (mut increments, has_rowids) = (changes.sibling(), schema_cookie(base) == schema_cookie(ours));
+    let sums = rules.iter().filter(|(.., rule)| **rule == Rule::Sum);
+    let counters =
+        Vec::from_iter(sums.filter_map(|(table, column, _)| find_counter(schemas, table, column, has_rowids)));
+    if counters.is_empty() {
+        return Ok(increments);
+    }
+    *changes = changes.rewritten(&mut |out, header, change| {
+        let (Some(old), Some(new)) = (change.old, change.new) else { return out.push(&header, &change) };
+        let (mut rest, mut counted) = <([Vec<u8>; 2], [Vec<u8>; 2])>::default();
+        let undefined = Field::UNDEFINED.bytes();
+        for (n, (old, new)) in old.fields().zip(new.fields()).enumerate() {
+            let amount = counters.contains(&(header.name, n)).then(|| difference(old, new)).flatten();
+            counted[0].extend(if header.is_key(n) || amount.is_some() { old.bytes() } else { undefined });
+            if let Some(amount) = amount {
+                push_value(&mut counted[1], &amount);
+                rest.iter_mut().for_each(|record| record.extend(undefined));
+            } else {
+                counted[1].extend(undefined);
+                rest[0].extend(old.bytes());
+                rest[1].extend(new.bytes());
+            }
+        }
+        for (spool, records) in [(out, rest), (&mut increments, counted)] {
+            let [old, new] = records.each_ref().map(|bytes| Record::parse(bytes, header.columns()).ok());
+            if new.is_some_and(|new| new.fields().any(|field| field.is_defined())) {
+                spool.push(&header, &Change { old, new, ..change });
+            }
+        }
+    })?;
+    Ok(increments)
+}
+
+/// Returns a counter's table and its field in a changeset, if all three versions have both.
+fn find_counter<'s>(schemas: &'s Schemas, table: &str, column: &str, has_rowids: bool) -> Option<(&'s str, usize)> {
+    let names =
+        |table: &Table| Vec::from_iter(table.changeset_columns().map(|(_, column)| column.name.to_ascii_lowercase()));
+    let (base, ours, table) = (schemas.base.table(table)?, schemas.ours.table(table)?, schemas.theirs.table(table)?);
+    let (columns, is_keyless) = (names(table), table.key.is_empty());
+    let field = columns.iter().position(|name| name == column)? + usize::from(is_keyless);
+    let is_stable = names(base) == columns && names(ours).starts_with(&columns) && ours.key == table.key;
+    (is_stable && table.kind == TableKind::Ordinary && (has_rowids || !is_keyless)).then_some((&*table.name, field))
 }
 
 /// Returns the amount by which a number has changed.

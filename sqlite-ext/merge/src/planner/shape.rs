@@ -8,6 +8,7 @@ use maniac_sqlite_format::{Generated, KeyForm, Table};
 use super::columns::MergedTable;
 use super::key::normalized_key;
 use super::lineages::Lineage;
+use crate::rules::Rules;
 use crate::spool::Spool;
 
 /// The changeset layout of a merged table, with the source field of each column on both sides.
@@ -18,7 +19,9 @@ pub struct Shape {
     /// The table's name in a changeset header.
     pub name: String,
     pub key: Vec<u8>,
-    defaults: Vec<u8>,
+    /// The values of missing columns in an old row, and in a new one, which has the rule 'default'.
+    defaults: [Vec<u8>; 2],
+    pub is_swapped: bool,
     pub ours: Vec<Option<usize>>,
     pub theirs: Vec<Option<usize>>,
     /// True if rows are identified only by their rowids.
@@ -28,18 +31,22 @@ pub struct Shape {
 }
 
 impl Shape {
-    pub fn new(merged: &MergedTable, lineage: &Lineage, null_key: bool) -> Shape {
+    pub fn new(merged: &MergedTable, lineage: &Lineage, null_key: bool, rules: &Rules) -> Shape {
         let table = &merged.table;
         let by_rowid = null_key || table.key_form() == KeyForm::Rowid;
         let mut key: Vec<u8> = Vec::new();
-        let mut defaults = Vec::new();
+        let mut defaults = [Vec::new(), Vec::new()];
         for (i, column) in table.changeset_columns() {
             key.push(if by_rowid { 0 } else { table.key_position(i) });
-            push_value(&mut defaults, &column.default_value());
+            push_value(&mut defaults[0], &column.default_value());
+            push_value(
+                &mut defaults[1],
+                &rules.default_of(&table.name, &column.name).unwrap_or_else(|| column.default_value()),
+            );
         }
         if by_rowid {
             key.insert(0, 1);
-            defaults.insert(0, NULL_VALUE);
+            defaults.iter_mut().for_each(|row| row.insert(0, NULL_VALUE));
         }
         let sources = |side: Option<&Table>, from: &[Option<usize>]| {
             let index_of = |column: usize| {
@@ -56,6 +63,7 @@ impl Shape {
             name,
             key,
             defaults,
+            is_swapped: false,
             ours: sources(lineage.ours.as_ref().map(|ours| &*ours.table), &merged.from_ours),
             theirs: sources(lineage.theirs.as_ref().map(|theirs| &*theirs.table), &merged.from_theirs),
             by_rowid,
@@ -65,7 +73,7 @@ impl Shape {
 
     /// Returns the layout for a merge in the other direction.
     pub fn swapped(&self) -> Shape {
-        Shape { ours: self.theirs.clone(), theirs: self.ours.clone(), ..self.clone() }
+        Shape { ours: self.theirs.clone(), theirs: self.ours.clone(), is_swapped: true, ..self.clone() }
     }
 
     pub fn header(&self) -> TableHeader<'_> {
@@ -79,9 +87,11 @@ impl Shape {
     }
 
     /// Converts a side's record. Columns that the side lacks get their defaults.
-    pub fn whole<'c>(&'c self, sources: &[Option<usize>], record: Record<'c>) -> Vec<Field<'c>> {
+    pub fn whole<'c>(&'c self, sources: &[Option<usize>], record: Record<'c>, op: Op) -> Vec<Field<'c>> {
         let mut fields = self.fields(sources, record);
-        let defaults = Record::parse(&self.defaults, self.key.len()).into_iter().flat_map(|record| record.fields());
+        let defaults = Record::parse(&self.defaults[usize::from(op == Op::Insert)], self.key.len())
+            .into_iter()
+            .flat_map(|record| record.fields());
         for (field, default) in fields.iter_mut().zip(defaults) {
             if !field.is_defined() {
                 *field = default;
@@ -118,7 +128,7 @@ impl Shape {
         };
         let row = |record: Record<'c>| match changes.len() == 1 && first.op == Op::Update {
             true => self.fields(side, record),
-            false => self.whole(side, record),
+            false => self.whole(side, record, first.op),
         };
         let (old, mut new) = (old.map(row), new.map(row));
         if let (Some(old), Some(new)) = (&old, &mut new) {
@@ -195,8 +205,8 @@ pub fn take(shape: &Shape, side: &[Option<usize>], change: &Change<'_>, out: &mu
     match (change.old, change.new) {
         _ if is_same_layout => out.0.push(&shape.header(), change),
         (Some(old), Some(new)) => out.update(shape, &shape.fields(side, old), &shape.fields(side, new)),
-        (None, Some(new)) => out.whole(shape, Op::Insert, &shape.whole(side, new)),
-        (Some(old), None) => out.whole(shape, Op::Delete, &shape.whole(side, old)),
+        (None, Some(new)) => out.whole(shape, Op::Insert, &shape.whole(side, new, Op::Insert)),
+        (Some(old), None) => out.whole(shape, Op::Delete, &shape.whole(side, old, Op::Delete)),
         (None, None) => {}
     }
 }

@@ -4,14 +4,21 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use maniac_changeset::{Change, Op, TableHeader};
-use maniac_sqlite_format::{Schema, TableKind};
+use maniac_sqlite_format::{Schema, TableKind, quote_identifier};
+use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::sql_value;
 use maniac_store::Snapshot;
 
 use super::key::integer_key;
 use super::reused_keys::{ReusedKeys, RowId};
+use crate::apply::constraints;
+use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
+use crate::identity::ids::has_unique_key;
 use crate::key_filter::KeyFilter;
 use crate::rules::Rules;
+use crate::schema_cache::schema_of;
+use crate::search::reader::{prepare_if_valid, values};
 use crate::spool::Spool;
 
 /// The changes of a side, its snapshot and its schema.
@@ -88,4 +95,49 @@ fn of_side(
         }
     })?;
     Ok(shared)
+}
+
+/// Returns a conflict for each of the `shared` ids that has passed to another row, as a unique name
+/// shows. One transaction that deletes and inserts leaves no other trace of that.
+pub fn exchanged_ids([base, ours, theirs]: [&Snapshot; 3], shared: &[IdsByTable; 2]) -> Result<Vec<Conflict>> {
+    let (schema, mut conflicts) = (schema_of(base)?, Vec::new());
+    for (side, tables) in [ours, theirs]
+        .into_iter()
+        .zip(shared)
+        .filter(|(_, tables)| tables.keys().any(|table| has_unique_key(&schema, table)))
+    {
+        let (before, after) = (to_snapshot(base)?, to_snapshot(side)?);
+        let keys = constraints::read(&before, base, &Rules::default())?.unique_keys;
+        for ((table, ids), (of, key)) in tables.iter().flat_map(|table| keys.iter().map(move |key| (table, key))) {
+            let ([column], true) = (&key[..], table.eq_ignore_ascii_case(of)) else { continue };
+            let (from, name) = (quote_identifier(table), format!("t.{}", quote_identifier(column)));
+            let queries = [
+                format!("SELECT {name} FROM {from} t WHERE _rowid_ = ? AND typeof({name}) = 'text'"),
+                format!("SELECT 1 FROM {from} t WHERE _rowid_ <> ? AND {name} = ?"),
+            ];
+            let mut moved = BTreeSet::<&i64>::new();
+            for (one, other) in [(&before, &after), (&after, &before)] {
+                let (Some(mut read), Some(mut find)) =
+                    (prepare_if_valid(one, &queries[0])?, prepare_if_valid(other, &queries[1])?)
+                else {
+                    continue;
+                };
+                for id in ids {
+                    for row in read.query_map([id], values)? {
+                        moved.extend(find.exists((id, sql_value(&row?[0])))?.then_some(id));
+                    }
+                }
+            }
+            let reason = format!(
+                "a value of the unique key {table}.{column} has moved to another id, so the other side's edits of this \
+                 id and its references to it may reach another row"
+            );
+            conflicts.extend(
+                moved
+                    .iter()
+                    .map(|id| Conflict::new(Kind::Both, table, format!(r#"{{"_rowid_":{id}}}"#), Some(reason.clone()))),
+            );
+        }
+    }
+    Ok(conflicts)
 }

@@ -132,13 +132,13 @@ fn changed(lineage: &Lineage, side: Option<&SideTable>, edited: &HashSet<String>
     }
 }
 
-/// Returns a decision for each lineage. `theirs_first` has the merged names of the tables that must
+/// Returns a decision for each lineage. `is_theirs_first` selects the tables that must
 /// be refilled with their rows instead of ours.
 pub fn decide(
     lineages: &[Lineage],
     edited: &Edited,
     (policy, has_their_order): (Policy, bool),
-    theirs_first: &HashSet<String>,
+    is_theirs_first: &dyn Fn(&MergedTable) -> bool,
     encoding: Encoding,
     conflicts: &mut Vec<Conflict>,
 ) -> Vec<Decision> {
@@ -175,7 +175,7 @@ pub fn decide(
         else {
             continue;
         };
-        if theirs_first.contains(&merged.table.name) {
+        if is_theirs_first(merged) {
             *decision = Decision { resolved: *resolved, ..Decision::theirs_and_ours(lineage, merged.clone()) };
         }
     }
@@ -196,7 +196,11 @@ fn check_dropped_columns(lineage: &Lineage, edited: &Edited) -> Result<(), Strin
     ];
     let reasons = sides.into_iter().filter_map(|(names, dropper, what)| {
         let has_added = dropper.columns.iter().flatten().any(Option::is_none);
-        let hint = if has_added { " (if it was renamed, give that in the third argument of maniac_merge)" } else { "" };
+        let hint = if has_added {
+            " (if it was renamed, give that in the third argument of maniac_merge, or with --rename)"
+        } else {
+            ""
+        };
         Some(format!("column {} {what}{hint}", names?))
     });
     reasons.reduce(|one, other| format!("{one}; {other}")).map_or(Ok(()), Err)

@@ -10,7 +10,7 @@ use super::columns::MergedTable;
 use super::key::normalize;
 use super::lineages::Lineage;
 use super::shape::Shape;
-use crate::conflict::Resolution;
+use crate::conflict::{Policy, Resolution};
 use crate::counters::Counters;
 use crate::number::Number;
 use crate::rules::{Rule, Rules};
@@ -23,12 +23,12 @@ enum Method {
     /// Equal values conflict too, because they may stand for two increments.
     Counted,
     Sum,
-    /// A sum that a later recount supplies.
-    Recounted,
     /// The value that compares in this way with the other one wins.
     Extreme(Ordering),
     /// The side with the larger value in this field wins.
     NewestBy(usize),
+    /// Our value wins if this is true, and otherwise theirs.
+    Prefer(bool),
 }
 
 /// The rules for the fields of a merged table.
@@ -50,7 +50,9 @@ pub struct MergedValues {
     pub conflicting: Vec<usize>,
     /// The reason why a rule has not decided one of them.
     pub reason: Option<String>,
-    /// The fields in which a value has lost to a newer one.
+    /// The rules that would decide them.
+    pub rules: Vec<String>,
+    /// The fields in which a value has lost by a rule.
     pub superseded: Vec<(usize, Resolution)>,
 }
 
@@ -86,10 +88,12 @@ impl<'t> ValueRules<'t> {
             let method = match rules.own(table, &column.name) {
                 Some(Rule::Sum) if is_new => Method::Plain,
                 Some(Rule::Sum) if *may_repeat => Method::Counted,
-                Some(Rule::Sum) if counters.supplies(table, &column.name) => Method::Recounted,
                 Some(Rule::Sum) => Method::Sum,
                 Some(Rule::Max) => Method::Extreme(Ordering::Greater),
                 Some(Rule::Min) => Method::Extreme(Ordering::Less),
+                _ if let Some(Rule::Prefer(side)) = rules.of_column(table, &column.name) => {
+                    Method::Prefer(*side == Policy::Ours)
+                }
                 _ if times.contains(&at) => Method::Extreme(Ordering::Greater),
                 None if !is_new && counters.has(table, &column.name) => Method::Counted,
                 _ => time_of(column).map_or(Method::Plain, |time| Method::NewestBy(time + usize::from(by_rowid))),
@@ -102,7 +106,7 @@ impl<'t> ValueRules<'t> {
     /// Merges two inserts of one key, or returns `None` if they may be unrelated rows. That is so
     /// if SQLite may have chosen the key, and a value would be lost.
     pub fn merge_inserts(&self, shape: &Shape, ours: &[Field<'_>], theirs: &[Field<'_>]) -> Option<MergedValues> {
-        let merged = (!shape.by_rowid).then(|| self.merge(None, ours, theirs))?;
+        let merged = (!shape.by_rowid).then(|| self.merge(shape, None, ours, theirs))?;
         let mut lost = merged.conflicting.iter().chain(merged.superseded.iter().map(|(n, _)| n));
         let is_distinct =
             |n: &usize| ours[*n] != theirs[*n] && (shape.key[*n] != 0 || self.table.rowid_alias.is_some());
@@ -111,7 +115,13 @@ impl<'t> ValueRules<'t> {
 
     /// Merges two updates, whose unchanged fields are undefined. Without `base`, merges two
     /// inserts.
-    pub fn merge(&self, base: Option<&[Field<'_>]>, ours: &[Field<'_>], theirs: &[Field<'_>]) -> MergedValues {
+    pub fn merge(
+        &self,
+        shape: &Shape,
+        base: Option<&[Field<'_>]>,
+        ours: &[Field<'_>],
+        theirs: &[Field<'_>],
+    ) -> MergedValues {
         let mut merged = MergedValues { width: ours.len(), ..MergedValues::default() };
         let value = |side: &[Field<'_>], n: usize| side[n].value().or_else(|| base?[n].value()).map(Value::into_owned);
         let order = |n: usize| compare(value(ours, n)?, value(theirs, n)?, &self.fields[n]?.0.collation);
@@ -127,12 +137,15 @@ impl<'t> ValueRules<'t> {
             let start = base.and_then(|base| base[n].value()).unwrap_or(Value::Integer(0));
             let winner = |order: Ordering, wanted| if order == wanted { here } else { there }.value();
             let result = match method {
-                Method::Sum | Method::Counted | Method::Recounted if here.is_null() && there.is_null() => here.value(),
+                Method::Sum | Method::Counted if here.is_null() && there.is_null() => here.value(),
                 Method::Sum => sum(&start, here, there),
-                Method::Recounted => sum(&start, here, there).and(here.value()),
                 Method::Counted => here.value().filter(|value| here == there && *value == start),
                 _ if here == there => here.value(),
                 Method::Plain => None,
+                Method::Prefer(is_ours) => {
+                    merged.superseded.push((n, if is_ours { Resolution::Omitted } else { Resolution::Replaced }));
+                    if is_ours == shape.is_swapped { there } else { here }.value()
+                }
                 Method::Extreme(wanted) => order(n).and_then(|order| winner(order, wanted)),
                 Method::NewestBy(time) => order(time).and_then(|order| {
                     merged.superseded.push((n, if order.is_gt() { Resolution::Omitted } else { Resolution::Replaced }));
@@ -146,6 +159,9 @@ impl<'t> ValueRules<'t> {
                 merged.ours.extend(here.bytes());
                 merged.theirs.extend(there.bytes());
                 merged.conflicting.push(n);
+                merged
+                    .rules
+                    .extend((method == Method::Counted).then(|| format!("{}.{}=sum", self.table.name, column.name)));
                 merged.reason = merged.reason.or_else(|| self.reason(&column.name, method));
             }
         }
@@ -155,11 +171,11 @@ impl<'t> ValueRules<'t> {
     fn reason(&self, column: &str, method: Method) -> Option<String> {
         let name = format!("{}.{column}", self.table.name);
         Some(match method {
-            Method::Plain => return None,
+            Method::Plain | Method::Prefer(_) => return None,
             Method::Counted => {
                 format!("{name} is a counter; maniac_merge_rule('{name}', 'sum') adds independent changes")
             }
-            Method::Sum | Method::Recounted => format!("the sum of {name} overflows, or a value is not a number"),
+            Method::Sum => format!("the sum of {name} overflows, or a value is not a number"),
             Method::Extreme(_) => format!("the values of {name} cannot be ordered"),
             Method::NewestBy(_) => format!("neither value of {name} is newer"),
         })
@@ -168,6 +184,17 @@ impl<'t> ValueRules<'t> {
 
 fn sum(base: &Value<'_>, ours: &Field<'_>, theirs: &Field<'_>) -> Option<Value<'static>> {
     (Number::of(&ours.value()?)? + Number::of(&theirs.value()?)? - Number::or_zero(base)?).value()
+}
+
+/// Returns the index of the value, ours or theirs, that a rule chooses without any other input.
+pub fn winner(rule: &Rule, [ours, theirs]: [&Value<'_>; 2], collation: &Collation) -> Option<usize> {
+    let order = || compare(ours.clone(), theirs.clone(), collation).or((ours == theirs).then_some(Ordering::Equal));
+    Some(usize::from(match rule {
+        Rule::Prefer(side) => *side == Policy::Theirs,
+        Rule::Max => order()?.is_lt(),
+        Rule::Min => order()?.is_gt(),
+        _ => return None,
+    }))
 }
 
 /// Orders two values of one kind. Returns `None` for a tie, for NULL, and for an unknown collation.

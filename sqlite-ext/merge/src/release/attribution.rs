@@ -1,215 +1,182 @@
-//! Derives the rows of the upgraded base, by attributing each difference to one side's edits.
+//! Derives the rows of the upgraded base from the edits that each side made before its upgrade.
+//!
+//! A value or a row that only one side has edited is taken from that side, so the base gets the
+//! other side's. Any other difference is a conflict. The base then gets the losing side's value.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use maniac_base::Value;
+use maniac_sqlite_format::Collation;
 
-use super::aggregates::{doubtful, is_stale};
-use super::edits::{Action, Edit, Source, Tie};
-use super::generated::{Generated, is_referenced};
+use super::comparison::{Comparison, Upgrades, Versions};
+use super::edits::{Edit, Edits};
 use super::row::{Cell, Row, encoded};
-use super::side::{OURS, THEIRS};
-use super::table::{Comparison, Versions};
-use super::values::SharedRow;
 use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
+use crate::identity::alignment::{OURS, THEIRS};
+use crate::planner::{count_rows, winner};
+use crate::rules::Rule;
 
 pub const UNATTRIBUTED: &str = "the upgrade gave different results, and the edits of neither side alone explain them";
 const STALE: &str =
     "the upgrade may have computed these values from rows that the other side has edited; a policy keeps them";
-const CREATED_TWICE: &str = "the upgrade may have created this row under another key on each side; a policy keeps both";
+const UNMATCHED: &str = "the upgrade has left this row on one side only; a policy keeps it";
 
-pub struct Attribution<'e> {
-    pub table: &'e Comparison<'e>,
-    pub generated: Generated,
-    /// The side that loses a conflict. The base gets its values, so that they count as unchanged.
-    pub loser: usize,
-    pub conflicts: &'e mut Vec<Conflict>,
+/// Returns the value that a column would have in the upgraded base, if the edits determine it.
+/// `values` are the results of the upgrades. `is_exact` is false if an edit may be a step of one.
+pub fn base_value<'v>(
+    name: &str,
+    values: [&'v Cell; 2],
+    edits: [Option<&'v Edit>; 2],
+    is_exact: bool,
+) -> Option<&'v Cell> {
+    let ends = |side: usize| {
+        edits[side].map_or([None; 2], |edit| [&edit.before, &edit.after].map(|row| row.as_ref()?.get(name)))
+    };
+    let is_unconverted = |side: usize| ends(side)[1] == Some(values[side]);
+    match edits.map(|edit| edit.map(|edit| edit.columns.contains(name))) {
+        [Some(true), Some(true)] => ends(OURS)[0]
+            .filter(|old| is_exact && ends(THEIRS)[0] == Some(old) && is_unconverted(OURS) && is_unconverted(THEIRS)),
+        _ if values[OURS] == values[THEIRS] => Some(values[OURS]),
+        [Some(true), _] => Some(values[THEIRS]),
+        [_, Some(true)] => Some(values[OURS]),
+        // If only the other side's upgrade has written the value, it may include an edit.
+        [Some(false), None] if !is_unconverted(OURS) => Some(values[THEIRS]),
+        [None, Some(false)] if !is_unconverted(THEIRS) => Some(values[OURS]),
+        _ => None,
+    }
 }
 
-impl<'e> Attribution<'e> {
-    /// Returns the rows of the upgraded base for a key. Only a table without a key can have two.
-    pub fn base_rows(&mut self, key: &[Cell], versions: &Versions<'e>) -> Result<Vec<Row>> {
-        if !self.table.evidence.lookup_ids.of(&self.table.layout.table).is_empty() {
-            // A value that only one side has stays, because merged rows may refer to it.
-            let [Some(ours), Some(theirs)] = &versions.upgraded else { return Ok(Vec::new()) };
-            return Ok(vec![self.shared(key, versions, [ours, theirs])?]);
-        }
-        let is_twin = self.generated.twins.iter().any(|twins| twins.contains(&encoded(key)));
-        let is_numbered = versions.base.is_none() && self.generated.has_new_keys(self.table);
-        if is_twin || is_numbered && !self.generated.are_alike(versions) {
-            return self.numbered(key, versions);
-        }
-        let row = match &versions.upgraded {
-            [None, None] => self.deleted_twice(versions),
-            [Some(ours), Some(theirs)] if self.is_inserted_twice(versions, [ours, theirs]) => None,
-            [Some(ours), Some(theirs)] => Some(self.shared(key, versions, [ours, theirs])?),
-            [Some(row), None] => self.single(key, versions, OURS, row)?,
-            [None, Some(row)] => self.single(key, versions, THEIRS, row)?,
-        };
-        Ok(Vec::from_iter(row))
-    }
+pub struct Attribution<'u> {
+    table: &'u Comparison<'u>,
+    /// The side that loses a conflict.
+    loser: usize,
+    /// The columns that differ in a row which no side has edited, and so have other inputs. Each
+    /// has the number of such rows.
+    independent: HashMap<usize, u64>,
+    /// A lower bound of the rows that no side has edited. A time or a random value differs in all.
+    unedited_rows: u64,
+    pub conflicts: Vec<Conflict>,
+}
 
-    /// Counters need the row to know that both sides have deleted the same one.
-    fn deleted_twice(&self, versions: &Versions<'e>) -> Option<Row> {
-        let (base, layout) = (versions.base.as_ref()?, self.table.layout.clone());
-        let values = layout.columns.iter().map(|name| base.get(name).cloned().unwrap_or(Value::Integer(0))).collect();
-        (versions.has(OURS, &Action::Delete) && versions.has(THEIRS, &Action::Delete)).then_some(Row { layout, values })
-    }
-
-    fn is_inserted_twice(&self, versions: &Versions<'e>, rows: [&Row; 2]) -> bool {
-        let inserted = [OURS, THEIRS].map(|side| versions.has(side, &Action::Insert));
-        if versions.base.is_some() {
-            return false;
-        } else if self.generated.are_alike(versions) {
-            let is_mixed = self.table.evidence.sides.iter().any(|side| side.is_mixed);
-            return inserted == [true; 2] && self.table.old_layout.is_some() && !is_mixed;
-        }
-        let is_new = |side: usize| {
-            let related = self.table.related(side, rows[side], Source::Derived);
-            let strongest = related.iter().map(|(edit, tie)| (*tie, edit.action == Action::Insert)).max();
-            strongest.is_some_and(|(_, is_insert)| is_insert)
-        };
-        inserted.contains(&true) || is_new(OURS) && is_new(THEIRS) && !self.may_continue(rows[OURS])
-    }
-
-    /// Returns true if a side has updated a row with this key, which this row may continue.
-    fn may_continue(&self, row: &Row) -> bool {
-        let related = [OURS, THEIRS].into_iter().flat_map(|side| self.table.related(side, row, Source::Derived));
-        related
-            .filter(|(edit, _)| edit.row.key() == row.key())
-            .any(|(edit, _)| matches!(edit.action, Action::Update(_)))
-    }
-
-    fn shared(&mut self, key: &[Cell], versions: &Versions<'e>, rows: [&Row; 2]) -> Result<Row> {
-        let (table, heads) = (self.table, self.table.heads(key)?);
-        let (our_head, causes) = (heads[OURS].as_ref(), table.causes(versions));
-        let shared = SharedRow { table, generated: &self.generated, versions, rows, our_head, causes };
-        let (mut base, mut unknown) = (heads[self.loser].as_ref().unwrap_or(rows[self.loser]).clone(), Vec::new());
-        for (n, value) in base.values.iter_mut().enumerate() {
-            let [ours, theirs] = heads.each_ref().map(|head| head.as_ref().map(|head| &head.values[n]));
-            match shared.hidden_edit(n)?.or_else(|| shared.base_value(n)) {
-                Some(known) => *value = known,
-                None if ours == theirs && rows[OURS].values[n] != rows[THEIRS].values[n] => {}
-                None => unknown.push(n),
+impl<'u> Attribution<'u> {
+    pub fn new(table: &'u Comparison<'u>, loser: usize) -> Result<Attribution<'u>> {
+        let mut independent = HashMap::new();
+        table.each_key(&mut |_, versions| {
+            if let Versions { upgraded: [Some(ours), Some(theirs)], edits: [None, None] } = versions {
+                let differing = (0..ours.values.len()).filter(|n| ours.values[*n] != theirs.values[*n]);
+                differing.for_each(|n| *independent.entry(n).or_default() += 1);
             }
-        }
-        if !unknown.is_empty() {
-            self.report(&heads, &unknown, UNATTRIBUTED);
+            Ok(())
+        })?;
+        let (Upgrades { sides, schema, .. }, max) = (table.upgrades, independent.values().max().unwrap_or(&0));
+        let edited = [OURS, THEIRS].iter().filter_map(|side| table.edits(*side)).map(Edits::len).sum::<usize>() as u64;
+        let rows = schema
+            .table(&table.layout.table)
+            .map_or(Ok(0), |table| count_rows(&sides[OURS].snapshot, table, max + edited + 1))?;
+        Ok(Attribution { table, loser, independent, unedited_rows: rows.saturating_sub(edited), conflicts: Vec::new() })
+    }
+
+    /// Returns the row of the upgraded base for a key.
+    pub fn base_row(&mut self, key: &[Cell], versions: &Versions<'u>) -> Result<Option<Row>> {
+        let (Comparison { upgrades, layout }, listed) = (self.table, self.conflicts.len());
+        let (heads, edits) = (self.table.read(&upgrades.heads, key)?, versions.edits);
+        let is_inserted = edits.iter().flatten().any(|edit| edit.before.is_none());
+        let base = match &versions.upgraded {
+            [Some(ours), Some(theirs)] if ours == theirs && is_inserted && !self.is_exact() => Some(ours.clone()),
+            _ if is_inserted => None,
+            // The upgrade has derived the row from a new one, which it must follow to another id.
+            _ if let Some(is_in_key) = self.new_parent(versions) => {
+                if !is_in_key {
+                    self.report_rows(&heads, UNMATCHED);
+                }
+                None
+            }
+            [Some(ours), Some(theirs)] => Some(self.shared([ours, theirs], edits, &heads)),
+            // Counters need the row to know that both sides have deleted the same one.
+            [None, None] => edits[THEIRS].and(edits[OURS]).and_then(|edit| edit.before.as_ref()).map(|row| {
+                let values = layout.columns.iter().map(|name| row.get(name).cloned().unwrap_or(Value::Integer(0)));
+                Row { layout: layout.clone(), values: values.collect() }
+            }),
+            rows => match edits {
+                [Some(_), None] => rows[THEIRS].clone(),
+                [None, Some(_)] => rows[OURS].clone(),
+                [None, None] if !self.table.is_shifted() => {
+                    let is_lookup = upgrades.rules.identity(&layout.table).is_some()
+                        && upgrades.sides[OURS].created.contains(&layout.table);
+                    if !is_lookup {
+                        self.report_rows(&heads, UNMATCHED);
+                    }
+                    None
+                }
+                _ => {
+                    self.report_rows(&heads, UNATTRIBUTED);
+                    heads[self.loser].clone()
+                }
+            },
+        };
+        if self.conflicts.len() == listed && (base.is_none() || !heads.contains(&None)) {
+            self.report(&heads, &self.table.stale_columns(key, versions), STALE);
         }
         Ok(base)
     }
 
-    /// Decides about a row that only one side has after its upgrade.
-    fn single(&mut self, key: &[Cell], versions: &Versions<'e>, side: usize, row: &Row) -> Result<Option<Row>> {
-        match self.is_in_base(versions, side, row, versions.source()) {
-            Some(false) => {
-                if is_stale(self.table, &self.generated, side, row) {
-                    self.report_rows(&self.table.heads(key)?, STALE);
-                }
-                return Ok(None);
-            }
-            Some(true) if versions.edits[side].is_empty() => return Ok(Some(row.clone())),
-            Some(true) => {}
-            None => return self.undecided(key),
-        }
-        // The merge must see an update beside the deletion.
-        let mut base = row.clone();
-        for (name, value) in row.layout.columns.iter().zip(&mut base.values) {
-            if let Some((old, _)) = versions.edited(side, name).filter(|(_, new)| *new == value) {
-                *value = old.clone();
-            }
-        }
-        if base == *row { self.undecided(key) } else { Ok(Some(base)) }
+    /// If a row of a new table refers to a row that its side has inserted, returns whether its key does.
+    fn new_parent(&self, versions: &Versions<'_>) -> Option<bool> {
+        let Comparison { upgrades: Upgrades { sides, schema, .. }, layout } = self.table;
+        let rows = sides.iter().zip(&versions.upgraded).filter(|(side, _)| side.created.contains(&layout.table));
+        let columns = rows.flat_map(|row| (0..layout.columns.len()).map(move |n| (row, n)));
+        columns
+            .filter_map(|((side, row), n)| {
+                let edits = side.edits.get(&(schema.table(layout.parents[n].as_ref()?)?.name.clone(), false))?;
+                edits.get(&encoded([&row.as_ref()?.values[n]]))?.before.is_none().then(|| layout.key.contains(&n))
+            })
+            .max()
     }
 
-    /// Lists the values that may be aggregates of both sides' edits, unless their rows are listed.
-    pub fn report_aggregates(&mut self) -> Result<()> {
-        let own = self.conflicts.iter().filter(|conflict| conflict.table == self.table.layout.table);
-        let mut listed: HashSet<_> = own.map(|conflict| conflict.key.clone()).collect();
-        for (key, columns) in doubtful(self.table, &self.generated)? {
-            let heads = self.table.heads(&key)?;
-            if let [Some(row), Some(_)] = &heads
-                && listed.insert(row.json(row.layout.key.iter().copied()))
-            {
-                self.report(&heads, &columns, STALE);
+    fn is_exact(&self) -> bool {
+        !self.table.upgrades.sides.iter().any(|side| side.is_mixed)
+    }
+
+    fn shared(&mut self, rows: [&Row; 2], edits: [Option<&Edit>; 2], heads: &[Option<Row>; 2]) -> Row {
+        let Comparison { upgrades: Upgrades { rules, counters, .. }, layout } = self.table;
+        let (mut base, mut unknown) = (heads[self.loser].as_ref().unwrap_or(rows[self.loser]).clone(), Vec::new());
+        for (n, name) in layout.columns.iter().enumerate() {
+            let (values, rule) = (rows.map(|row| &row.values[n]), rules.of_column(&layout.table, name));
+            let now = heads.each_ref().map(|head| head.as_ref().map(|head| &head.values[n]));
+            let edits =
+                edits.map(|edit| edit.filter(|edit| edit.columns.contains(name) || !self.independent.contains_key(&n)));
+            let by_rule = || {
+                let winner = winner(rule?, values, &Collation::Binary)?;
+                // An edit after the upgrade takes precedence.
+                Some(values[if now[1 - winner] == Some(values[1 - winner]) { 1 - winner } else { winner }])
+            };
+            // Equal increments would count as one.
+            let is_counter = rule == Some(&Rule::Sum) || counters.has(&layout.table, name);
+            let equal = [values.map(Some), now]
+                .into_iter()
+                .find_map(|[ours, theirs]| ours.filter(|_| ours == theirs && !is_counter));
+            match base_value(name, values, edits, self.is_exact()).or(equal).or_else(by_rule) {
+                Some(value) => base.values[n] = value.clone(),
+                None => unknown.push(n),
             }
         }
-        Ok(())
-    }
-
-    /// Returns true if the other side's edits have removed a row, and false if this side's edits
-    /// have caused it.
-    fn is_in_base(&self, versions: &Versions<'e>, side: usize, row: &Row, source: Source) -> Option<bool> {
-        let [own, other] = [side, 1 - side].map(|side| self.table.related(side, row, source));
-        // An edit of a row with the same key weighs more than one of a row that this row refers to.
-        let strongest = |related: &[(&Edit, Tie)], action: Option<Action>| {
-            let close = related
-                .iter()
-                .filter(|(edit, tie)| *tie > Tie::Loose && action.as_ref().is_none_or(|action| edit.action == *action));
-            close.map(|(edit, tie)| (source != Source::Numbered && edit.row.key() == row.key(), *tie)).max()
-        };
-        let (inserted, deleted) = (strongest(&own, Some(Action::Insert)), strongest(&other, Some(Action::Delete)));
-        if versions.has(1 - side, &Action::Delete) && !versions.has(side, &Action::Insert) {
-            return Some(true);
-        } else if versions.has(side, &Action::Insert) && versions.base.is_none() {
-            // An insert into a new table may be a backfill of a row that is gone.
-            return (self.table.old_layout.is_some() || deleted.is_none()).then_some(false);
-        } else if source != Source::Base
-            && inserted > deleted
-            && (deleted.is_none() || inserted == Some((true, Tie::Copy)))
-        {
-            return Some(false);
-        } else if source != Source::Base && deleted > strongest(&own, None) {
-            return Some(true);
+        let generated = unknown
+            .iter()
+            .filter(|n| self.independent.get(n) >= Some(&self.unedited_rows) && layout.parents[**n].is_none());
+        let advice = Vec::from_iter(generated.map(|n| format!("{}.{}=theirs", layout.table, layout.columns[*n])));
+        if let Some(conflict) = self.report(heads, &unknown, UNATTRIBUTED) {
+            conflict.rules = advice;
         }
-        let is_edited = |side: usize, related: &[_]| !related.is_empty() || !versions.edits[side].is_empty();
-        let (here, there) = (is_edited(side, &own), is_edited(1 - side, &other));
-        (here != there).then_some(there)
-    }
-
-    /// Decides about the rows under a key that each upgrade has assigned by itself. Of two twins,
-    /// the base has ours, so that the merge replaces it with theirs.
-    fn numbered(&mut self, key: &[Cell], versions: &Versions<'e>) -> Result<Vec<Row>> {
-        let (heads, is_keyless, mut rows) = (self.table.heads(key)?, self.table.layout.is_keyless(), Vec::new());
-        for side in [OURS, THEIRS] {
-            let Some(row) = &versions.upgraded[side] else { continue };
-            let is_twin = self.generated.twins[side].contains(&encoded(key));
-            let is_in_base =
-                if is_twin { Some(side == OURS) } else { self.is_in_base(versions, side, row, Source::Numbered) };
-            let Some(is_in_base) = is_in_base else { return Ok(Vec::from_iter(self.undecided(key)?)) };
-            // The planner finds a row without a key again, and moves its change along.
-            let is_changed = heads[side].as_ref() != Some(row) && !is_keyless;
-            if is_in_base
-                && (is_changed || versions.has(side, &Action::Insert) || is_referenced(self.table, side, row)?)
-            {
-                let rows = [OURS, THEIRS].map(|of| (of == side).then(|| heads[side].as_ref().unwrap_or(row).clone()));
-                self.report_rows(&rows, CREATED_TWICE);
-            } else if is_in_base {
-                rows.push(row.clone());
-            }
-        }
-        if rows.len() > 1 && !is_keyless {
-            self.report_rows(&heads, UNATTRIBUTED);
-            rows.remove(1 - self.loser);
-        }
-        Ok(rows)
-    }
-
-    fn undecided(&mut self, key: &[Cell]) -> Result<Option<Row>> {
-        let mut heads = self.table.heads(key)?;
-        if heads[OURS] != heads[THEIRS] {
-            self.report_rows(&heads, UNATTRIBUTED);
-        }
-        Ok(heads[self.loser].take())
+        base
     }
 
     pub fn report_rows(&mut self, rows: &[Option<Row>; 2], reason: &str) {
         self.report(rows, &Vec::from_iter(0..self.table.layout.columns.len()), reason);
     }
 
-    fn report(&mut self, rows: &[Option<Row>; 2], columns: &[usize], reason: &str) {
-        let Some(row) = rows.iter().flatten().next() else { return };
+    fn report(&mut self, rows: &[Option<Row>; 2], columns: &[usize], reason: &str) -> Option<&mut Conflict> {
+        let row = rows.iter().flatten().next().filter(|_| !columns.is_empty())?;
         let [current, new] = rows.each_ref().map(|row| row.as_ref().map(|row| row.json(columns.iter().copied())));
         let key = row.json(row.layout.key.iter().copied());
         self.conflicts.push(Conflict {
@@ -217,5 +184,6 @@ impl<'e> Attribution<'e> {
             new,
             ..Conflict::new(Kind::Both, &row.layout.table, key, Some(reason.into()))
         });
+        self.conflicts.last_mut()
     }
 }

@@ -1,4 +1,7 @@
-//! Matches the rows of a lookup table by their values, where each upgrade has numbered them itself.
+//! Gives each row of a new table one id, where each upgrade has numbered the rows itself.
+//!
+//! The rule 'identified by' matches them by their values, as below. Without it, different rows
+//! under one id stay two rows, so that no reference passes to another row.
 //!
 //! ```text
 //!            keeper       other side
@@ -6,64 +9,63 @@
 //!   after    1: x, 2: y   3: z, 1: x
 //! ```
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 
 use maniac_changeset::Op;
 use maniac_sqlite_format::{Table, quote_identifier};
 use maniac_sqlite_host::base_value;
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_store::Snapshot;
 
-use super::generated::look_generated;
+use super::edits::Side;
 use super::row::{Cell, encoded};
-use super::side::Side;
 use crate::apply::constraints;
+use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
 use crate::identity::ids::{NewIds, RowsById, changed_ids, tables_with_ids};
-use crate::planner::{Constraints, changes};
-use crate::rules::Rules;
+use crate::planner::{Constraints, changes, id_column};
+use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
 
-/// Returns the ids under which the lookup rows of the second side agree with those of the first.
-pub fn align(base: &Snapshot, sides @ [keeper, mover]: [&Side; 2], rules: &Rules) -> Result<NewIds> {
-    let (old_schema, schema, mut ids) = (schema_of(base)?, schema_of(&mover.snapshot)?, NewIds::default());
-    let created = Vec::from_iter(tables_with_ids(&schema).filter(|table| old_schema.table(&table.name).is_none()));
-    // A new table may continue a dropped one, whose ids identify its rows.
-    if created.is_empty() || tables_with_ids(&old_schema).any(|table| schema.table(&table.name).is_none()) {
-        return Ok(ids);
+/// Returns the new ids of the second side's rows, and a conflict for each table that lacks the rule.
+pub fn align(sides @ [keeper, mover]: [&Side; 2], rules: &Rules, policy: Policy) -> Result<(NewIds, Vec<Conflict>)> {
+    let (schema, mut ids, mut conflicts) = (schema_of(&mover.snapshot)?, NewIds::default(), Vec::new());
+    let created = Vec::from_iter(
+        tables_with_ids(&schema).filter(|table| mover.created.contains(&table.name) && !rules.is_local(&table.name)),
+    );
+    if created.is_empty() {
+        return Ok((ids, conflicts));
     }
-    let old = constraints::read(&to_snapshot(base)?, base, rules)?;
-    let new = constraints::read(&mover.upgraded, &mover.snapshot, rules)?;
+    let constraints = constraints::read(&to_snapshot(&mover.snapshot)?, &mover.snapshot, rules)?;
     let (differences, _) = changes(&keeper.snapshot, &mover.snapshot)?;
-    for table in created.into_iter().filter(|table| !rules.is_local(&table.name)) {
-        let mut edits = sides.iter().flat_map(|side| &side.edits.all);
-        if let Some(columns) = natural_key(table, [&old, &new])
-            && !edits.any(|edit| edit.row.layout.table == table.name && edit.updates().next().is_some())
-        {
-            let mut differing = Vec::new();
-            for op in [Op::Insert, Op::Update, Op::Delete] {
-                differing.extend(changed_ids(&differences, &table.name, op)?);
-            }
-            Lookup { table: &table.name, columns, differing }.align(sides, &mut ids)?;
+    for table in created {
+        let declared = rules.identity(&table.name).map(<[_]>::to_vec);
+        let Some(columns) = declared.clone().or_else(|| distinguishing_columns(table, &constraints, rules)) else {
+            continue;
+        };
+        let mut lookup = Lookup { table: &table.name, columns, differing: Vec::new(), unites: declared.is_some() };
+        for op in [Op::Insert, Op::Update, Op::Delete] {
+            lookup.differing.extend(changed_ids(&differences, &table.name, op)?);
+        }
+        lookup.align(sides, &mut ids)?;
+        if !lookup.unites && !ids.of(&table.name).is_empty() {
+            let reason = "the upgrade has numbered its rows differently on each side (a policy keeps them apart)";
+            conflicts.push(
+                Conflict::of_object("table", &table.name, reason, policy)
+                    .advising(&table.name, &Rule::IdentifiedBy(lookup.columns)),
+            );
         }
     }
-    Ok(ids)
+    Ok((ids, conflicts))
 }
 
-/// Returns the unique key or the only value of a table to which only new foreign keys refer.
-fn natural_key(table: &Table, [old, new]: [&Constraints; 2]) -> Option<Vec<String>> {
-    let (name, id) = (table.name.to_ascii_lowercase(), table.columns[table.rowid_alias?].name.to_ascii_lowercase());
-    let references = Vec::from_iter(new.foreign_keys.iter().filter(|key| key.parent.0 == name));
-    let is_inherited = references.iter().any(|key| old.foreign_keys.iter().any(|old| old.child == key.child));
-    let is_reference = |column: &str| new.foreign_keys.iter().any(|key| key.child.0 == name && key.child.1 == column);
-    if references.is_empty() || is_inherited || is_reference(&id) {
-        return None;
-    }
-    let values = table.columns.iter().map(|column| column.name.to_ascii_lowercase()).filter(|column| *column != id);
-    let values = Vec::from_iter(values);
-    let unique = new.unique_keys.iter().filter(|(of, _)| *of == name).map(|(_, key)| key);
-    let mut keys = unique.chain((values.len() == 1).then_some(&values));
-    keys.find(|key| key.iter().all(|column| values.contains(column) && !is_reference(column))).cloned()
+/// Returns a unique key, or else all values without a rule, of a referenced table with its own ids.
+fn distinguishing_columns(table: &Table, constraints: &Constraints, rules: &Rules) -> Option<Vec<String>> {
+    let (id, Constraints { foreign_keys, unique_keys, .. }) = (id_column(table)?, constraints);
+    let values = table.changeset_columns().map(|(_, column)| column.name.to_ascii_lowercase());
+    let values = Vec::from_iter(values.filter(|name| *name != id.1 && rules.of_column(&id.0, name).is_none()));
+    let unique = unique_keys.iter().find(|(of, key)| *of == id.0 && key.iter().all(|name| values.contains(name)));
+    let is_parent = foreign_keys.iter().any(|key| key.parent == id) && foreign_keys.iter().all(|key| key.child != id);
+    (is_parent && !values.is_empty()).then(|| unique.map_or(values, |(_, key)| key.clone()))
 }
 
 struct Lookup<'l> {
@@ -72,13 +74,16 @@ struct Lookup<'l> {
     columns: Vec<String>,
     /// The ids whose rows differ between the results of the two upgrades.
     differing: Vec<i64>,
+    /// True if equal rows under different ids are one row.
+    unites: bool,
 }
 
 impl Lookup<'_> {
     fn read(&self, side: &Side) -> Result<BTreeMap<i64, Vec<Cell>>> {
         let columns = Vec::from_iter(self.columns.iter().map(|name| quote_identifier(name))).join(", ");
         let sql = format!("SELECT {columns} FROM {} WHERE _rowid_ = ?", quote_identifier(self.table));
-        let (mut select, mut rows) = (side.upgraded.prepare(&sql)?, BTreeMap::new());
+        let db = to_snapshot(&side.snapshot)?;
+        let (mut select, mut rows) = (db.prepare(&sql)?, BTreeMap::new());
         for &id in &self.differing {
             if let Some(row) = select.query([id])?.next()? {
                 let values = (0..self.columns.len()).map(|n| Ok(base_value(row.get_ref(n)?).into_owned()));
@@ -88,24 +93,19 @@ impl Lookup<'_> {
         Ok(rows)
     }
 
-    fn align(&self, sides @ [keeper, mover]: [&Side; 2], ids: &mut NewIds) -> Result<()> {
+    fn align(&self, [keeper, mover]: [&Side; 2], ids: &mut NewIds) -> Result<()> {
         let mut states = Vec::new();
-        for snapshot in [&keeper.snapshot, &keeper.head_snapshot, &mover.snapshot, &mover.head_snapshot] {
+        for snapshot in [&keeper.snapshot, &keeper.head, &mover.snapshot, &mover.head] {
             states.extend(RowsById::open(snapshot, self.table)?);
         }
         let [_, keeper_head, _, mover_head] = &states[..] else { return Ok(()) };
         let (kept, moving) = (self.read(keeper)?, self.read(mover)?);
         let mut by_value = HashMap::<_, _>::from_iter(kept.iter().map(|(id, values)| (encoded(values), *id)));
-        let edited = sides.iter().flat_map(|side| &side.edits.all).flat_map(|edit| edit.rows());
-        let edited = HashSet::<_>::from_iter(edited.flat_map(|row| &row.values).map(|value| encoded([value])));
-        let is_random = |(a, b): (&Cell, &Cell)| a != b && look_generated(a, b) && !edited.contains(&encoded([a]));
         let last = states.iter().try_fold(0, |last, rows| Result::Ok(rows.last_id()?.max(last)))?;
         let (mut moves, mut displaced) = (Vec::new(), Vec::new());
         for (&id, values) in &moving {
-            match (by_value.remove(&encoded(values)), kept.get(&id)) {
+            match (by_value.remove(&encoded(values)).filter(|new| self.unites || *new == id), kept.get(&id)) {
                 (Some(new), _) => moves.push((id, new)),
-                // The id identifies a seeded row with a random value.
-                (None, Some(other)) if values.iter().zip(other).any(is_random) => return Ok(()),
                 (None, other) => displaced.extend((other.is_some() || keeper_head.has(id)?).then_some(id)),
             }
         }

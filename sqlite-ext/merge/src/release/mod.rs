@@ -10,35 +10,39 @@
 //! The log has no statements, so the upgrade cannot be run on the base. Its result is derived from
 //! the two upgraded states (●) and the edits before them. See docs/design/126-releases.md.
 
-mod aggregates;
 mod attribution;
 mod base;
+mod comparison;
 mod edits;
-mod generated;
-mod identity;
+pub mod identity;
 mod lookups;
 mod row;
-mod side;
-mod table;
 mod timeline;
-mod values;
 
 use maniac_base::Version;
 use maniac_store::Snapshot;
 
+use self::edits::Side;
 use self::identity::Release;
-use self::side::Side;
 use self::timeline::{Phase, Timeline};
 use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
-use crate::identity::alignment::THEIRS;
 use crate::identity::ids::NewIds;
-use crate::planner::{changes, count_rows};
+use crate::identity::relocation::relocated;
+use crate::planner::{Rename, changes, count_rows};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 
-const NUMBERED_TWICE: &str = "the upgrade has numbered its rows differently on each side (either policy, or the rule \
-                              'renumber', matches them by their values, and updates the foreign keys)";
+/// The choices of the merge.
+#[derive(Clone, Copy)]
+pub struct UpgradeOptions<'o> {
+    pub policy: Policy,
+    pub rules: &'o Rules,
+    pub renames: &'o [Rename],
+    pub is_pull: bool,
+    /// The side whose rows keep their ids.
+    pub keeper: usize,
+}
 
 /// What the releases of two sides mean for their merge.
 #[derive(Default)]
@@ -55,14 +59,10 @@ pub struct Releases {
 
 impl Releases {
     /// Aligns a clone with its origin, or fails with `UpgradeFirst`.
-    pub fn of_pull(snapshots @ [base, ours, theirs]: [&Snapshot; 3], policy: Policy) -> Result<Releases> {
+    pub fn of_pull(snapshots @ [base, ours, theirs]: [&Snapshot; 3], options: UpgradeOptions<'_>) -> Result<Releases> {
         let (old, here, there) = (Release::read(base)?, Release::read(ours)?, Release::read(theirs)?);
         let Some(difference) = here.difference(&there, "in the origin") else {
-            return if here == old {
-                Ok(Releases::default())
-            } else {
-                Releases::upgraded(snapshots, true, THEIRS, policy)
-            };
+            return if here == old { Ok(Releases::default()) } else { Releases::upgraded(snapshots, options) };
         };
         let remedy = if here == old || here.stamp.is_older_than(&there.stamp) {
             if here == old && !has_changes(base, ours, &here)? {
@@ -81,13 +81,11 @@ impl Releases {
     /// Aligns two branches. Their schemas may differ, but a migration must not miss rows unnoticed.
     pub fn of_branches(
         snapshots @ [base, ours, theirs]: [&Snapshot; 3],
-        is_pull: bool,
-        keeper: usize,
-        policy: Policy,
+        options: UpgradeOptions<'_>,
     ) -> Result<Releases> {
         let (old, here, there) = (Release::read(base)?, Release::read(ours)?, Release::read(theirs)?);
         if here.stamp != old.stamp && here == there {
-            return Releases::upgraded(snapshots, is_pull, keeper, policy);
+            return Releases::upgraded(snapshots, options);
         }
         let Some(difference) = here.stamp.difference(&there.stamp, "on the other branch") else {
             return Ok(Releases::default());
@@ -110,25 +108,18 @@ impl Releases {
         }
         let reason =
             format!("{difference}; {} (upgrade first: run the same migrations on both branches)", reasons.join("; "));
-        let conflict = (!reasons.is_empty()).then(|| Conflict::of_object("database", "main", &reason, policy));
+        let conflict = (!reasons.is_empty()).then(|| Conflict::of_object("database", "main", &reason, options.policy));
         Ok(Releases { conflicts: Vec::from_iter(conflict), ..Releases::default() })
     }
 
-    fn upgraded(
-        [base, ours, theirs]: [&Snapshot; 3],
-        is_pull: bool,
-        keeper: usize,
-        policy: Policy,
-    ) -> Result<Releases> {
-        let side = |head, is_origin| Side::read(&Timeline::read(base, head, is_origin)?, head);
-        let (mut sides, rules) =
-            ([side(ours, false)?, side(theirs, is_pull)?], Rules::merged(base, ours, theirs, policy)?);
-        let lookup_ids = lookups::align(base, [&sides[keeper], &sides[1 - keeper]], &rules)?;
-        sides[1 - keeper].relocate(&lookup_ids, &rules)?;
-        let undeclared = lookup_ids.tables().filter(|(table, _)| !rules.renumbers(table));
-        let mut conflicts =
-            Vec::from_iter(undeclared.map(|(table, _)| Conflict::of_object("table", table, NUMBERED_TWICE, policy)));
-        let (draft, of_rows) = base::upgraded_base(base, sides, &lookup_ids, rules, policy)?;
+    fn upgraded([base, ours, theirs]: [&Snapshot; 3], options: UpgradeOptions<'_>) -> Result<Releases> {
+        let UpgradeOptions { policy, rules, renames, is_pull, keeper } = options;
+        let side = |head, is_origin| Side::read(&Timeline::read(base, head, is_origin)?, head, renames);
+        let mut sides = [side(ours, false)?, side(theirs, is_pull)?];
+        let (lookup_ids, mut conflicts) = lookups::align([&sides[keeper], &sides[1 - keeper]], rules, policy)?;
+        let Side { snapshot, head, .. } = &mut sides[1 - keeper];
+        (*snapshot, *head) = (relocated(snapshot, &lookup_ids, rules)?, relocated(head, &lookup_ids, rules)?);
+        let (draft, of_rows) = base::upgraded_base(base, sides, rules, policy)?;
         conflicts.extend(of_rows);
         Ok(Releases { base: Some(draft), upgraded_from: Some(base.version()), lookup_ids, conflicts })
     }

@@ -1,5 +1,6 @@
 //! Rows with named columns, which can be compared between the releases of a table.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use maniac_base::{JsonObject, Value};
@@ -13,6 +14,9 @@ use crate::error::Result;
 use crate::spool::Spool;
 
 pub type Cell = Value<'static>;
+/// The lower-case name of a table, and the encoded key of a row.
+pub type RowId = (String, Vec<u8>);
+pub type Values = BTreeMap<String, Cell>;
 
 /// A table in one release.
 pub struct Layout {
@@ -21,7 +25,7 @@ pub struct Layout {
     pub columns: Vec<String>,
     /// The positions of the key's columns.
     pub key: Vec<usize>,
-    /// For each column, the table that it is declared to refer to.
+    /// For each column, the lower-case table that it is declared to refer to.
     pub parents: Vec<Option<String>>,
     /// True for the rows that have NULL in their declared key.
     pub null_key: bool,
@@ -44,7 +48,11 @@ impl Layout {
         terms.extend((target.null_key && !nulls.is_empty()).then(|| format!("({})", nulls.join(" OR "))));
         let parent = |column: &String| {
             let mut own = keys.iter().filter(|key| key.child == table.name);
-            Some(own.find(|key| key.columns.iter().any(|(from, _)| from.eq_ignore_ascii_case(column)))?.parent.clone())
+            Some(
+                own.find(|key| key.columns.iter().any(|(from, _)| from.eq_ignore_ascii_case(column)))?
+                    .parent
+                    .to_ascii_lowercase(),
+            )
         };
         Some(Rc::new(Layout {
             table: table.name.clone(),
@@ -60,18 +68,8 @@ impl Layout {
         Target { table: &self.table, null_key: self.null_key }
     }
 
-    pub fn is_keyless(&self) -> bool {
-        self.columns[0] == ROWID_COLUMN
-    }
-
     pub fn has_key_of(&self, other: &Layout) -> bool {
         self.key.iter().map(|n| &self.columns[*n]).eq(other.key.iter().map(|n| &other.columns[*n]))
-    }
-
-    /// Returns true if a column is declared or named as a reference.
-    pub fn is_reference(&self, column: usize) -> bool {
-        let name = &self.columns[column];
-        self.parents[column].is_some() || name.len() > 2 && ["_id", "Id", "ID"].iter().any(|end| name.ends_with(end))
     }
 
     fn column_list(&self) -> String {
@@ -121,12 +119,15 @@ impl PartialEq for Row {
 }
 
 impl Row {
-    pub fn get(&self, column: &str) -> Option<&Cell> {
-        Some(&self.values[self.layout.columns.iter().position(|name| name.eq_ignore_ascii_case(column))?])
+    /// Returns each row that this one refers to, with the referring value.
+    pub fn parents(&self) -> impl Iterator<Item = (RowId, Cell)> {
+        let columns = self.layout.parents.iter().zip(&self.values);
+        columns.filter_map(|(table, id)| Some(((table.clone()?, encoded([id])), id.clone())))
     }
 
-    pub fn key(&self) -> Vec<Cell> {
-        self.layout.key.iter().map(|n| self.values[*n].clone()).collect()
+    /// Returns the values by the names of their columns.
+    pub fn named(self) -> Values {
+        self.layout.columns.iter().cloned().zip(self.values).collect()
     }
 
     pub fn json(&self, columns: impl IntoIterator<Item = usize>) -> String {

@@ -1,15 +1,11 @@
 //! Divides a side's history since the merge base into upgrades and the edits between them.
 
-use std::ops::RangeInclusive;
-
 use maniac_base::Version;
-use maniac_changeset::Target;
-use maniac_sqlite_format::TableKind;
 use maniac_store::{Snapshot, StoreError, VersionRef};
 
 use super::identity::Release;
 use crate::error::{MergeError, Result};
-use crate::planner::{changes, count_rows};
+use crate::planner::changes;
 use crate::schema_cache::schema_of;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,8 +20,6 @@ pub struct Period {
     pub phase: Phase,
     pub from: Snapshot,
     pub to: Snapshot,
-    /// The times of its first and last commits in seconds since 1970, if they are known.
-    pub seconds: Option<RangeInclusive<i64>>,
 }
 
 /// The periods up to the end of the last upgrade.
@@ -47,33 +41,26 @@ impl Timeline {
             };
             if before.version() > from.version().max(since) {
                 let from = std::mem::replace(&mut from, before.clone());
-                reader.add(Period { phase: Phase::Mixed, from, to: before.clone(), seconds: None }, true)?;
+                reader.add(Period { phase: Phase::Mixed, from, to: before.clone() }, true)?;
             }
             let is_whole = match is_origin {
                 true => maniac_sync::is_upgrade(&before, &to).map_err(MergeError::Sync)?,
                 false => Some(entry.version) != merge && !entry.is_resync,
             };
-            let (phase, second) = (if is_whole { Phase::Upgrade } else { Phase::Mixed }, entry.time_ms / 1000);
+            let phase = if is_whole { Phase::Upgrade } else { Phase::Mixed };
             let from = std::mem::replace(&mut from, to.clone());
-            reader.add(Period { phase, from, to, seconds: Some(second..=second) }, is_origin)?;
+            reader.add(Period { phase, from, to }, is_origin)?;
         }
-        reader.add(Period { phase: Phase::Mixed, from, to: head.clone(), seconds: None }, true)?;
+        reader.add(Period { phase: Phase::Mixed, from, to: head.clone() }, true)?;
         reader.timeline.0.pop_if(|last| last.phase == Phase::Edits);
         Ok(reader.timeline)
     }
 
     fn push(&mut self, mut period: Period) {
         if let Some(last) = self.0.pop_if(|last| last.phase == period.phase) {
-            period.start_with(last);
+            period.from = last.from;
         }
         self.0.push(period);
-    }
-}
-
-impl Period {
-    fn start_with(&mut self, earlier: Period) {
-        self.from = earlier.from;
-        self.seconds = earlier.seconds.zip(self.seconds.take()).map(|(first, last)| *first.start()..=*last.end());
     }
 }
 
@@ -100,10 +87,10 @@ impl Reader {
             let is_recorded = before.stamp != self.release.stamp && !self.release.stamp.is_unfinished;
             match self.open {
                 Some(first) if is_recorded => {
-                    self.timeline.0.drain(first..).rev().for_each(|step| commit.start_with(step))
+                    self.timeline.0.drain(first..).rev().for_each(|step| commit.from = step.from)
                 }
                 Some(_) => self.include_copy(&before, &mut commit)?,
-                None if is_recorded => self.include_conversions(&mut commit)?,
+                None if is_recorded => self.mark_earlier_steps(&commit)?,
                 None => {}
             }
             self.timeline.push(commit);
@@ -126,45 +113,21 @@ impl Reader {
         {
             let (old, (rows, _)) = (schema_of(&creation.from)?, changes(&copy.from, &copy.to)?);
             if rows.tables().iter().all(|table| old.table(table).is_none()) {
-                self.timeline.0.pop().into_iter().for_each(|copy| commit.start_with(copy));
+                self.timeline.0.pop().into_iter().for_each(|copy| commit.from = copy.from);
             }
         }
         Ok(())
     }
 
-    /// If `commit` only records a migration, that has run before it. Includes the transactions that
-    /// have updated most rows of a table, and marks the earlier ones as mixed.
-    fn include_conversions(&mut self, commit: &mut Period) -> Result<()> {
+    /// If `commit` only records a migration, the steps of that may be among the earlier edits.
+    fn mark_earlier_steps(&mut self, commit: &Period) -> Result<()> {
         let (rows, changes_schema) = changes(&commit.from, &commit.to)?;
         let is_bare = !changes_schema && !rows.tables().iter().any(|table| self.release.is_data(table));
-        let Some(mut edits) = self.timeline.0.pop_if(|last| is_bare && last.phase == Phase::Edits) else {
-            return Ok(());
-        };
-        let first = edits.to.merge_of(&edits.from).unwrap_or(edits.from.version());
-        while edits.to.version() > first
-            && let Some(before) = previous(&edits.to)
-            && converts_table(&before, &edits.to)?
-        {
-            edits.to = before;
-        }
-        commit.from = edits.to.clone();
-        if edits.to.version() != edits.from.version() {
-            self.timeline.0.push(Period { phase: Phase::Mixed, ..edits });
+        if let Some(edits) = self.timeline.0.last_mut().filter(|last| is_bare && last.phase == Phase::Edits) {
+            edits.phase = Phase::Mixed;
         }
         Ok(())
     }
-}
-
-fn converts_table(before: &Snapshot, commit: &Snapshot) -> Result<bool> {
-    let (rows, _) = changes(before, commit)?;
-    for table in schema_of(commit)?.tables.iter().filter(|table| table.kind == TableKind::Ordinary) {
-        let sections = rows.sections().iter().filter(|section| Target::of(&section.header()).table == table.name);
-        let updates: u64 = sections.map(|section| section.updates as u64).sum();
-        if updates > 1 && count_rows(commit, table, 2 * updates)? < 2 * updates {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Returns the state before a commit, if it is still stored.

@@ -2,7 +2,6 @@
 //!
 //! Only SQLite opens the file here. Closing another descriptor would release SQLite's locks.
 
-use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,11 +15,12 @@ use rusqlite::Connection;
 
 use super::request::Repair;
 use crate::apply::guard::SettingsGuard;
+use crate::check::{Check, planned};
 use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
-use crate::merge::{RowMerge, Sides, planned};
 use crate::outcome::Merged;
 use crate::schema_cache::schema_of;
+use crate::sides::Sides;
 
 /// The offset in the database header of the number of reserved bytes in each page.
 const RESERVED_BYTES: usize = 20;
@@ -38,6 +38,19 @@ pub fn writable_file(store: &Arc<Store>) -> Result<PathBuf> {
     let Some(file) = store.followed_file().path()? else {
         return Err(MergeError::BadArgument(format!("{} follows no file", store.path().display())));
     };
+    // A copy of a store still has the path of the original's file.
+    let (beside, resolved) = (store.path().with_extension(""), |path: &Path| store.disk().resolve(path).ok());
+    let other_store =
+        resolved(&file.with_added_extension("maniac")).filter(|own| Some(own) != resolved(store.path()).as_ref());
+    let other_file = resolved(&beside)
+        .filter(|own| *own != file && beside != store.path() && beside.file_name() == file.file_name());
+    if other_store.or(other_file).is_some() {
+        return Err(MergeError::BadArgument(format!(
+            "nothing changed, because {} is not the store beside {}, and may be a copy. Name the file to change",
+            store.path().display(),
+            file.display()
+        )));
+    }
     let head = store.newest_snapshot(BranchId::MAIN)?.1;
     if head.page_count() > 0 && head.page(PageNo(1)).map_err(ConnectionError::from)?[RESERVED_BYTES] > 0 {
         return refuse(&file, "its pages have reserved bytes, as for checksums that this SQLite would not update");
@@ -97,15 +110,16 @@ impl Repair {
         let current = || {
             check_indexes(db, &file)?;
             catch_up()?;
-            Sides::new(self.source(), main.head()?, &self.options)
+            Sides::of_repair(self.source(), &main.head()?, &self.options)
         };
         let (mut is_optimistic, mut locked) = (policy == Policy::Abort, Duration::ZERO);
         loop {
             let (before, mut sides) = (cookies(db)?, current()?);
-            let plan = sides.plan(policy, &HashSet::new())?;
-            let applied = planned(&plan, policy);
-            if applied.rolled_back || !plan.source_changed {
-                return Ok((Merged { applied, ..sides.summary() }, locked));
+            let plan = sides.prepared.as_ref().expect("a repair has a plan");
+            if planned(plan, policy).rolled_back || !plan.source_changed {
+                // The check ends before it writes, so it needs no write lock.
+                let mut check = Check { db, guard, atomic: Atomic::begin(db, main.vfs, false)?, sides };
+                return Ok((check.run(policy)?.0, locked));
             }
             check_locking(&main.store, &file)?;
             let (atomic, start) = (Atomic::begin(db, main.vfs, true)?, Instant::now());
@@ -114,12 +128,11 @@ impl Repair {
             if !is_usable {
                 sides = current()?;
             }
-            let mut merged = sides.summary();
-            let mut merge = RowMerge { db, guard, atomic, sides, prepared: is_usable.then_some(plan) };
-            merge.attempt(policy, &mut merged.applied)?;
-            if !merged.applied.rolled_back && !self.options.is_dry_run {
+            let mut check = Check { db, guard, atomic, sides };
+            let (merged, has_changes) = check.run(policy)?;
+            if has_changes && !self.options.is_dry_run {
                 check_locking(&main.store, &file)?;
-                merge.atomic.commit()?;
+                check.atomic.commit()?;
             }
             locked += start.elapsed();
             // The conflict of an outdated plan may be none, as when a keyless row's rowid is taken.

@@ -2,6 +2,6 @@
 //! See docs/design/118-repairing-a-followed-file.md.
 
 pub mod file;
-pub mod preview;
 pub mod request;
+pub mod reused_ids;
 mod script;

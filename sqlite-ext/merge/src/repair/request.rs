@@ -1,6 +1,8 @@
 //! The request for a repair, and the snapshots that it names.
 
 use maniac_base::{BranchId, PageSource, Version};
+use maniac_history::relations::{Field, Rows};
+use maniac_history::{TableRow, difference_rows};
 use maniac_sqlite_host::Branch;
 use maniac_store::{Snapshot, VersionRef};
 use rusqlite::Connection;
@@ -8,12 +10,12 @@ use rusqlite::config::DbConfig;
 use serde_json::{Map, Value};
 
 use crate::apply::guard::Settings;
-use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
-use crate::merge::{Source, merge_rows};
-use crate::options::{Options, Renumbers};
+use crate::merge::{merge_rows, preview};
+use crate::options::Options;
 use crate::outcome::Merged;
 use crate::planner::Scope;
+use crate::sides::Source;
 
 /// A revert of versions, or a merge of a branch into a followed file.
 pub struct Repair {
@@ -30,9 +32,6 @@ fn invalid<T>(message: impl Into<String>) -> Result<T> {
 }
 
 impl Repair {
-    /// The end of the message about a repair's conflicts.
-    pub const ADVICE: &str = "name the counters, select a table or a key, or give a policy in on_conflict";
-
     /// Parses the JSON object that docs/undo.md describes.
     ///
     /// # Errors
@@ -42,7 +41,7 @@ impl Repair {
         const USAGE: &str = r#"the request must be a JSON object such as {"revert": 42} or {"merge": "fix"}"#;
         let Ok(fields) = serde_json::from_str::<Map<String, Value>>(json) else { return invalid(USAGE) };
         let (mut scope, mut checks_foreign_keys) = (Scope::default(), true);
-        let (mut versions, mut merged, mut words) = (None, None, None);
+        let (mut versions, mut merged, mut words, mut renames) = (None, None, None, None);
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
             match (name.as_str(), value) {
@@ -51,12 +50,12 @@ impl Repair {
                 ("on_conflict", _) => words = Some(text(value)),
                 ("table", _) => scope.table = Some(text(value)),
                 ("key", _) => scope.key = Some(text(value)),
-                ("counters", Value::Array(names)) => scope.counters = names.iter().map(text).collect(),
+                ("renames", Value::Object(_)) => renames = Some(text(value)),
                 ("foreign_keys", Value::Bool(checks)) => checks_foreign_keys = *checks,
                 _ => return invalid(format!("the request's field \"{name}\" is unknown, or has the wrong type")),
             }
         }
-        let mut options = Options::parse(words.as_deref())?;
+        let mut options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
         let is_of_file = branch.id == BranchId::MAIN && branch.store.followed_file().path()?.is_some();
         if versions.is_some() == merged.is_some() {
             return invalid(USAGE);
@@ -64,10 +63,6 @@ impl Repair {
             return invalid("this branch follows no file: use maniac_merge");
         } else if scope.key.is_some() && scope.table.is_none() {
             return invalid("a key needs its table");
-        } else if options.renumbers == Renumbers::All {
-            return invalid("a repair cannot renumber rows, because the application may be using their ids");
-        } else if options.policy == Policy::Theirs && !scope.counters.is_empty() {
-            return invalid("the policy 'theirs' restores whole rows, so it cannot be combined with counters");
         }
         let reverted = versions.map(|versions| reverted(branch, &versions, &options)).transpose()?;
         if is_of_file && reverted.as_ref().is_some_and(|[before, _]| before.page_count() == 0) {
@@ -76,7 +71,8 @@ impl Repair {
         options.scope = Some(Scope {
             checks_each_version: is_of_file,
             is_revert: reverted.is_some(),
-            is_confirmed: options.allows_several,
+            is_forced: options.is_forced,
+            ignores_foreign_keys: !checks_foreign_keys,
             ..scope
         });
         Ok(Repair { reverted, merged: merged.unwrap_or_default(), options, checks_foreign_keys })
@@ -89,6 +85,28 @@ impl Repair {
     pub fn apply_to_branch(&self, db: &Connection, branch: &Branch) -> Result<Merged> {
         let _foreign_keys = self.enforce_foreign_keys(db)?;
         merge_rows(db, branch, self.source(), &self.options)
+    }
+
+    /// Applies the repair to a private draft of the branch. Also returns the changes that it has made
+    /// there, with the columns of `maniac_diff`.
+    ///
+    /// # Errors
+    /// Fails as [`crate::merge()`] does. [`Merged::outcome`] reports conflicts.
+    pub fn preview(&self, branch: &Branch) -> Result<(Merged, Rows)> {
+        let ours = branch.head()?;
+        let (merged, draft) = preview(branch.vfs, &ours, self.source(), &self.options, self.checks_foreign_keys)?;
+        let rows = difference_rows(&ours, &draft, None)?.map(|row| {
+            let TableRow { table, op, key, old, new, shadow_of } = row?;
+            Ok(vec![
+                Field::Text(table),
+                Field::text(op.name()),
+                Field::Text(key),
+                old.into(),
+                new.into(),
+                shadow_of.into(),
+            ])
+        });
+        Ok((merged, Box::new(rows)))
     }
 
     pub(super) fn enforce_foreign_keys<'c>(&self, db: &'c Connection) -> Result<Settings<'c>> {
@@ -106,7 +124,10 @@ impl Repair {
 /// `BadArgument` if the version is not one transaction of the branch, or an error of a merge.
 pub fn revert(db: &Connection, branch: &Branch, version: i64, options: &Options) -> Result<Merged> {
     let [before, after] = &reverted(branch, &version.to_string(), options)?;
-    let options = Options { scope: Some(Scope { is_revert: true, ..Scope::default() }), ..options.clone() };
+    let options = Options {
+        scope: Some(Scope { is_revert: true, is_forced: options.is_forced, ..Scope::default() }),
+        ..options.clone()
+    };
     merge_rows(db, branch, Source::Revert { before, after }, &options)
 }
 

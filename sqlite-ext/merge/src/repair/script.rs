@@ -1,15 +1,27 @@
-//! Writes the statements around the rows of a repair's script, which any SQLite client can run.
+//! Writes a repair as a script, which any SQLite client can run.
 //!
 //! After an error, the `sqlite3` shell skips its input up to a line that ends with a semicolon, and
 //! would then commit half of the repair. Therefore only the last line ends with one.
 
 use maniac_base::Value;
 use maniac_changeset::Op;
-use maniac_history::sql_literal;
+use maniac_history::relations::{Field, Rows};
+use maniac_history::{columns, sql_literal};
 use maniac_sqlite_format::{Schema, has_keyword, quote_identifier};
+use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_store::{Snapshot, StoreError};
 
+use super::request::Repair;
+use crate::apply::combine::combined;
+use crate::apply::row_sql::{NewValues, row_sql};
+use crate::check::{misplaced, planned};
+use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
+use crate::outcome::Merged;
 use crate::planner::{IndexStep, MergePlan, in_main};
+use crate::schema_cache::schema_of;
+use crate::sides::Sides;
+use crate::spool::{Spool, each};
 
 const CHECK_TABLE: &str = "CREATE TEMP TABLE maniac_check(
     changed_rows CONSTRAINT \"a row has changed since this script was made\" CHECK (changed_rows = 1),
@@ -18,12 +30,71 @@ const CHECK_TABLE: &str = "CREATE TEMP TABLE maniac_check(
 const CHECK: &str = "UPDATE OR ROLLBACK maniac_check SET";
 
 /// The lines before and after those of the rows.
-pub struct Frame {
-    pub head: Vec<String>,
-    pub tail: Vec<String>,
+struct Frame {
+    head: Vec<String>,
+    tail: Vec<String>,
 }
 
-pub fn row_line(sql: &str, op: Op) -> String {
+impl Repair {
+    /// Returns the conflicts of the repair, and the lines of its script if none prevents it. The script
+    /// checks the constraints when it runs, because this SQLite may lack the application's extensions.
+    ///
+    /// # Errors
+    /// `BadArgument` if a script could not check all that it overwrites, or an error of a merge.
+    pub fn script(mut self, ours: &Snapshot) -> Result<(Merged, Rows)> {
+        self.options.scope.get_or_insert_default().is_script = true;
+        let (mut sides, policy) = (Sides::of_repair(self.source(), ours, &self.options)?, self.options.policy);
+        let mut plan = sides.prepared.take().unwrap_or_default();
+        plan.refusals.extend(misplaced(&to_snapshot(ours)?, [ours, &sides.theirs], &plan, policy)?);
+        let mut applied = planned(&plan, policy);
+        applied.conflicts.append(&mut plan.superseded);
+        if policy == Policy::Theirs {
+            plan.numbers.append(&mut plan.conflicting_numbers);
+        }
+        let changes = combined(&plan.changes, &plan.conflicting, policy == Policy::Theirs)?;
+        let is_empty = changes.rows() == 0
+            && plan.touched_tables().is_empty()
+            && plan.numbers.is_empty()
+            && !plan.changes_schema();
+        if is_empty && !applied.rolled_back {
+            applied.refuse_empty_undo();
+        }
+        let lines: Rows = match applied.rolled_back {
+            true => Box::new(std::iter::empty()),
+            false => {
+                let Frame { head, tail } = frame(&plan, &*schema_of(ours)?, self.checks_foreign_keys)?;
+                let lines = head.into_iter().map(Ok).chain(row_lines(plan, changes)).chain(tail.into_iter().map(Ok));
+                Box::new(lines.map(|line| Ok(vec![Field::Text(line?)])))
+            }
+        };
+        Ok((Merged { applied, ..sides.summary() }, lines))
+    }
+}
+
+/// Spells the changes of rows, one piece at a time. A script refills no table, so it replays none.
+fn row_lines(plan: MergePlan, changes: Spool) -> impl Iterator<Item = std::result::Result<String, StoreError>> {
+    let MergePlan { appended, increments, tables, rowids: [rowids, _], .. } = plan;
+    let spools = [(changes, NewValues::Exact), (appended, NewValues::Appended), (increments, NewValues::Increments)];
+    let pieces = Vec::from_iter((0..spools.len()).flat_map(|n| spools[n].0.pieces().map(move |piece| (n, piece))));
+    pieces.into_iter().flat_map(move |(n, piece)| {
+        let ((spool, meaning), mut lines) = (&spools[n], Vec::new());
+        let piece = match spool.read(piece) {
+            Ok(piece) => piece,
+            Err(error) => return vec![Err(error)],
+        };
+        each(&piece, |header, change| {
+            let rowids = rowids.as_ref().filter(|_| change.op == Op::Insert);
+            lines.push(rowids.map_or(Ok(None), |rowids| rowids.of(&header, change.keyed())).map(|rowid| {
+                let meaning = rowid.map_or(*meaning, NewValues::Restored);
+                row_line(&row_sql(&columns(&tables, &header), &header, &change, meaning), change.op)
+            }));
+        })
+        .expect("a spool holds whole changes");
+        lines
+    })
+}
+
+fn row_line(sql: &str, op: Op) -> String {
     if op == Op::Insert { format!("; {sql}") } else { format!("; {sql}\n;   {CHECK} changed_rows = changes()") }
 }
 
@@ -31,7 +102,7 @@ fn literal(text: &str) -> String {
     sql_literal(&Value::text(text))
 }
 
-pub fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<Frame> {
+fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<Frame> {
     let raw = plan.indexes.iter().find(|index| index.step == IndexStep::Reread).map(|index| &index.table);
     if let Some(table) = plan.overwritten.first().or(raw) {
         return Err(MergeError::BadArgument(format!(

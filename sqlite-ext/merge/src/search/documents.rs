@@ -1,6 +1,7 @@
 //! Decides which documents a merged row needs.
 //!
-//! A formula or a column of the row is trusted only if it reproduces the row's document in every
+//! A formula, or a column of the same name,
+//! is trusted only if it reproduces the row's document in every
 //! version. Any other value was written by the application, and gets a three-way merge.
 
 use maniac_base::Value;
@@ -77,10 +78,8 @@ impl<'m> DocumentMerge<'m> {
         }
         let names = &self.index.row_columns;
         let namesake = names.iter().position(|name| name.eq_ignore_ascii_case(&self.index.columns[column]));
-        // Numbers and empty values are often equal by chance.
-        let has_text = known.iter().any(|(_, value)| value.as_str().is_some_and(|text| !text.is_empty()));
-        let mut sources = namesake.into_iter().chain((0..names.len()).filter(|_| has_text));
-        if let Some(source) = sources.find(|n| known.iter().all(|(row, value)| row.columns[*n].as_ref() == Some(value)))
+        if let Some(source) =
+            namesake.filter(|n| known.iter().all(|(row, value)| row.columns[*n].as_ref() == Some(value)))
         {
             return merged.columns[source].clone().unwrap_or_default();
         }

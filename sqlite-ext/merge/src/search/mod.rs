@@ -1,7 +1,7 @@
 //! Keeps full-text indexes in step with the rows that a merge changes.
 //!
 //! ```text
-//!   triggers, inference ── which row does a document describe? ── SearchIndex
+//!   triggers, rules ── which row does a document describe? ── SearchIndex
 //!   update: the keys of changed rows ── reader: each version's row and documents
 //!                                    ── documents: what the merged row needs ── SQL
 //! ```
@@ -10,7 +10,6 @@
 
 mod documents;
 pub mod index;
-pub mod inference;
 pub mod reader;
 pub mod triggers;
 pub mod update;

@@ -58,13 +58,17 @@ pub fn finish(db: &Connection, indexes: &[SearchIndex], policy: Policy) -> Resul
         for (event, _) in EVENTS {
             db.execute_batch(&format!("DROP TRIGGER IF EXISTS temp.{keys}_{event}"))?;
         }
-        match db.execute_batch(&format!("DELETE FROM temp.{keys}; DROP TABLE temp.{keys}")) {
-            // SQLite drops no table while the calling statement reads one. The next merge reuses it.
-            Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseLocked) => {}
-            dropped => dropped?,
-        }
+        drop_temp_table(db, &keys)?;
     }
     Ok(conflicts)
+}
+
+pub fn drop_temp_table(db: &Connection, name: &str) -> rusqlite::Result<()> {
+    match db.execute_batch(&format!("DELETE FROM temp.{name}; DROP TABLE temp.{name}")) {
+        // SQLite drops no table while the calling statement reads one. The next merge reuses it.
+        Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseLocked) => Ok(()),
+        dropped => dropped,
+    }
 }
 
 struct Update<'c> {

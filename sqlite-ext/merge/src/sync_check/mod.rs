@@ -1,17 +1,16 @@
 //! Predicts from a schema and its rules which tables will conflict when several clones write.
 
-mod references;
+pub mod references;
 
-use maniac_sqlite_format::{Affinity, Schema, Table, TableKind};
+use maniac_sqlite_format::{Affinity, Schema, Table};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
 
-use self::references::Parents;
+use self::references::{is_application_table, likely_references};
 use crate::apply::constraints;
-use crate::bookkeeping::is_bookkeeping;
 use crate::counters::Counters;
 use crate::error::Result;
-use crate::planner::{Constraints, unmaintained_indexes, unmergeable_tables};
+use crate::planner::{Constraints, undeclared_indexes, unmaintained_indexes, unmergeable_tables};
 use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
 
@@ -37,16 +36,15 @@ pub struct SyncWarning {
 pub fn sync_check(snapshot: &Snapshot) -> Result<Vec<SyncWarning>> {
     maniac_connection::check_is_plain(snapshot)?;
     let (schema, rules) = (schema_of(snapshot)?, Rules::read(snapshot)?);
-    let unchanged = Default::default();
+
     let mut check = Check {
         constraints: constraints::read(&to_snapshot(snapshot)?, snapshot, &rules)?,
-        counters: Counters::find([&schema; 3], [&unchanged; 2], &rules),
+        counters: Counters::of(&schema),
         rules: &rules,
         warnings: Vec::new(),
     };
     let tables = Vec::from_iter(schema.tables.iter().map(AsRef::as_ref).filter(|table| is_application_table(table)));
-    let parents = Parents::new(&tables);
-    tables.iter().for_each(|table| check.references(table, &parents));
+    check.references(&schema);
     for table in tables.iter().filter(|table| !rules.is_local(&table.name)) {
         check.primary_key(table);
         check.unique_keys(table);
@@ -57,14 +55,17 @@ pub fn sync_check(snapshot: &Snapshot) -> Result<Vec<SyncWarning>> {
     Ok(check.warnings)
 }
 
-fn is_application_table(table: &Table) -> bool {
-    let is_internal = ["sqlite_", "maniac_"].iter().any(|prefix| table.name.starts_with(prefix));
-    matches!(table.kind, TableKind::Ordinary) && !is_internal && !is_bookkeeping(table)
-}
-
 fn is_time_of_change(column: &str) -> bool {
     let name = column.to_ascii_lowercase().replace('_', "");
     CHANGE_WORDS.iter().any(|word| name.contains(word) && TIME_AFFIXES.contains(&name.replace(word, "").as_str()))
+}
+
+/// Returns true if the name of a column suggests that the application increments it.
+pub fn is_named_as_counter(column: &str) -> bool {
+    const WORDS: &str = "balance count counter hits likes qty quantity stock sum total views votes";
+    column.ends_with("Count")
+        || column.starts_with("num_")
+        || column.split('_').any(|part| WORDS.split(' ').any(|word| part.eq_ignore_ascii_case(word)))
 }
 
 fn declaration(target: &str, rule: &Rule) -> String {
@@ -88,11 +89,10 @@ impl Check<'_> {
         self.constraints.foreign_keys.iter().any(|key| key.child == name)
     }
 
-    fn references(&mut self, table: &Table, parents: &Parents<'_>) {
-        for (n, column) in table.changeset_columns() {
-            if !matches!(column.affinity, Affinity::Text | Affinity::Real)
-                && let Some(parent) = parents.guess(&table.name, &column.name)
-                && parent.rowid_alias.is_some_and(|id| parent.name != table.name || id != n)
+    fn references(&mut self, schema: &Schema) {
+        for (table, field, parent) in likely_references(schema) {
+            if let Some((n, column)) = table.changeset_columns().nth(field)
+                && !matches!(column.affinity, Affinity::Text | Affinity::Real)
                 && !self.rules.is_local(&parent.name)
                 && !self.is_reference(table, n)
                 && !self.counters.has(&table.name, &column.name)
@@ -125,12 +125,16 @@ impl Check<'_> {
     fn unique_keys(&mut self, table: &Table) {
         let primary = Vec::from_iter(table.key.iter().map(|part| table.columns[part.column].name.to_ascii_lowercase()));
         let keys = self.constraints.unique_keys.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&table.name));
-        let keys = keys.filter(|(_, columns)| *columns != primary).map(|(_, columns)| {
-            Vec::from_iter(columns.iter().map(|name| if name.is_empty() { "an expression" } else { name })).join(", ")
-        });
-        for key in Vec::from_iter(keys) {
-            let problem = format!("Two clones can insert the same value of the unique key ({key}).");
-            self.warn(&table.name, &problem, "Pull with the policy 'ours' or 'theirs', which unites such rows.");
+        let identity = self.rules.identity(&table.name).unwrap_or_default();
+        let keys = keys
+            .map(|(_, key)| key.clone())
+            .filter(|key| *key != primary && !key.iter().all(|name| identity.contains(name)));
+        for mut key in Vec::from_iter(keys) {
+            key.iter_mut().filter(|name| name.is_empty()).for_each(|name| *name = "COLUMN".into());
+            let problem = format!("Two clones can insert the same value of the unique key ({}).", key.join(", "));
+            let rule = declaration(&table.name, &Rule::IdentifiedBy(key));
+            let remedy = format!("A policy drops one row with its children. If both mean the same thing, run {rule}.");
+            self.warn(&table.name, &problem, &remedy);
         }
     }
 
@@ -159,6 +163,11 @@ impl Check<'_> {
                 problem,
                 "Add triggers, or pull with the policy 'ours' or 'theirs', which indexes all rows.",
             );
+        }
+        for (index, table) in undeclared_indexes(schema, self.rules) {
+            let rule = declaration(table.as_deref().unwrap_or("TABLE"), &Rule::IndexedBy(index.clone(), None));
+            let problem = "No trigger or rule ties this index to a table, so it does not follow merged rows.";
+            self.warn(&index, problem, &format!("If it has the rowids of a table, run {rule}."));
         }
         for name in unmergeable_tables(schema) {
             let problem = "No policy can merge two clones' changes of this virtual table.";

@@ -2,13 +2,32 @@
 
 use std::collections::HashMap;
 
-use maniac_sqlite_format::Table;
+use maniac_sqlite_format::{Schema, Table, TableKind};
+
+use crate::bookkeeping::is_bookkeeping;
+
+/// Returns the table, the index among its stored columns and the parent table of each column that is
+/// named like a reference to an INTEGER PRIMARY KEY.
+pub fn likely_references(schema: &Schema) -> Vec<(&Table, usize, &Table)> {
+    let tables = Vec::from_iter(schema.tables.iter().map(AsRef::as_ref).filter(|table| is_application_table(table)));
+    let (parents, mut found) = (Parents::new(&tables), Vec::new());
+    for table in tables {
+        for (field, (n, column)) in table.changeset_columns().enumerate() {
+            let is_other_id =
+                |parent: &&Table| parent.rowid_alias.is_some_and(|id| parent.name != table.name || id != n);
+            found.extend(
+                parents.guess(&table.name, &column.name).filter(is_other_id).map(|parent| (table, field, parent)),
+            );
+        }
+    }
+    found
+}
 
 /// Tables by their lower-case names, and by the possible singulars of those.
-pub struct Parents<'s>(HashMap<String, &'s Table>);
+struct Parents<'s>(HashMap<String, &'s Table>);
 
 impl<'s> Parents<'s> {
-    pub fn new(tables: &[&'s Table]) -> Parents<'s> {
+    fn new(tables: &[&'s Table]) -> Parents<'s> {
         let names = [("ies", "y"), ("es", ""), ("s", ""), ("", "")].into_iter().flat_map(|(plural, singular)| {
             tables.iter().filter_map(move |table| {
                 Some((table.name.to_ascii_lowercase().strip_suffix(plural)?.to_owned() + singular, *table))
@@ -19,7 +38,7 @@ impl<'s> Parents<'s> {
 
     /// Returns `albums` for `album`, `album_id`, `albumId`, `first_album_id`, `albums.parent_id`
     /// and `album_attributes.entity_id`.
-    pub fn guess(&self, table: &str, column: &str) -> Option<&'s Table> {
+    fn guess(&self, table: &str, column: &str) -> Option<&'s Table> {
         let (table, column) = (table.to_ascii_lowercase(), column.to_ascii_lowercase());
         let find = |name: &str| self.0.get(name).copied();
         match column.strip_suffix("id").map(|stem| stem.trim_end_matches('_')) {
@@ -32,4 +51,9 @@ impl<'s> Parents<'s> {
             None => find(&column).filter(|parent| !parent.name.eq_ignore_ascii_case(&table)),
         }
     }
+}
+
+pub fn is_application_table(table: &Table) -> bool {
+    let is_internal = ["sqlite_", "maniac_"].iter().any(|prefix| table.name.starts_with(prefix));
+    matches!(table.kind, TableKind::Ordinary) && !is_internal && !is_bookkeeping(table)
 }

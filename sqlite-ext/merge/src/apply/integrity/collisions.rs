@@ -11,7 +11,7 @@ use super::suspects::Orphan;
 use crate::planner::KeyCollision;
 
 impl<'m> Resolver<'m> {
-    /// Moves such children to the row that has a unique key of their parent, or else detaches them.
+    /// Moves such children to the row that a rule identifies with their parent, or else detaches them.
     pub fn separate_collisions(&mut self, collisions: &[KeyCollision]) -> Result<()> {
         let (mut lost_rows, mut lost_keys) = (Vec::new(), HashSet::new());
         for KeyCollision { our_table, key, .. } in collisions {
@@ -21,7 +21,7 @@ impl<'m> Resolver<'m> {
             if self.model.keys_to(relation).next().is_some()
                 && let Some(lost) = self.side(self.winner.other()).get(&row)?
             {
-                let survivor = self.merged.duplicates(&lost, 1)?.into_iter().next();
+                let survivor = self.merged.identical(&lost, 1)?;
                 lost_keys.extend(survivor.as_ref().is_none_or(|row| row.key() != lost.key()).then(|| lost.key()));
                 lost_rows.push((lost, survivor));
             }

@@ -39,6 +39,10 @@ pub struct UniqueKey {
     pub terms: Vec<String>,
     /// The condition of a partial index.
     pub filter: Option<String>,
+    /// The columns in the terms.
+    pub columns: Vec<usize>,
+    /// True for the primary key, and if a rule says that rows with equal values are one row.
+    pub identifies: bool,
 }
 
 /// A foreign key.
@@ -63,7 +67,7 @@ impl Model {
         let (mut model, mut terms) =
             (Model { relations: BTreeMap::new(), references: Vec::new() }, db.prepare(UNIQUE_TERMS)?);
         for table in schema.tables.iter().filter(|table| table.kind == TableKind::Ordinary) {
-            model.relations.insert(table.name.to_ascii_lowercase(), Relation::read(table, &mut terms)?);
+            model.relations.insert(table.name.to_ascii_lowercase(), Relation::read(table, rules, &mut terms)?);
         }
         let declared = ForeignKey::all(db, "main")?.into_iter().map(|key| (key, false));
         for (key, is_rule) in declared.chain(rules.references(schema).map(|key| (key, true))) {
@@ -107,13 +111,13 @@ impl Model {
 }
 
 impl Relation {
-    fn read(table: &Arc<Table>, terms: &mut rusqlite::Statement<'_>) -> Result<Relation> {
+    fn read(table: &Arc<Table>, rules: &Rules, terms: &mut rusqlite::Statement<'_>) -> Result<Relation> {
         let alias = table.rowid_alias.map(|n| vec![quote_identifier(&table.columns[n].name)]);
-        let mut unique_keys = Vec::from_iter(alias.map(|terms| UniqueKey { terms, filter: None }));
+        let mut unique_keys = Vec::from_iter(alias.map(|terms| UniqueKey { terms, ..UniqueKey::default() }));
         for term in terms.query_map([&table.name], |row| row.try_into())? {
             let (sql, n, name, collation): (Option<String>, u16, Option<String>, String) = term?;
             let written = sql.as_deref().and_then(parse_index).unwrap_or_default();
-            unique_keys.extend((n == 0).then(|| UniqueKey { terms: Vec::new(), filter: written.filter }));
+            unique_keys.extend((n == 0).then(|| UniqueKey { filter: written.filter, ..UniqueKey::default() }));
             let term = name.map(|name| quote_identifier(&name)).or(written.terms.into_iter().nth(n.into()));
             let term = format!("({}) COLLATE {}", term.unwrap_or_default(), quote_identifier(&collation));
             unique_keys.last_mut().expect("a key begins with its first term").terms.push(term);
@@ -124,9 +128,13 @@ impl Relation {
         let expressions = (0..definition.len()).filter(|&n| definition[n].is_any(&["check", "as"]));
         let mut constrained =
             Vec::from_iter(expressions.map(|n| columns(list(&definition[n + 1..]).0.first().unwrap_or(&&[][..]))));
-        for UniqueKey { terms, filter } in &unique_keys {
-            constrained
-                .push(terms.iter().chain(filter).flat_map(|sql| columns(&tokens(sql).unwrap_or_default())).collect());
+        let identity =
+            Vec::from_iter(rules.identity(&table.name).into_iter().flatten().filter_map(|name| position(table, name)));
+        for (n, key) in unique_keys.iter_mut().enumerate() {
+            let named = |sql: &String| columns(&tokens(sql).unwrap_or_default());
+            key.columns = key.terms.iter().flat_map(named).collect();
+            key.identifies = n == 0 && !table.key.is_empty() || key.columns.iter().all(|n| identity.contains(n));
+            constrained.push(key.filter.iter().flat_map(named).chain(key.columns.clone()).collect());
         }
         let rowid = rowid_name([&**table]).filter(|_| !table.without_rowid && table.rowid_alias.is_none());
         Ok(Relation { table: table.clone(), rowid, unique_keys, constrained })
@@ -192,5 +200,9 @@ fn parse_index(sql: &str) -> Option<UniqueKey> {
     };
     let tokens = tokens(sql)?;
     let (terms, rest) = list(&tokens);
-    Some(UniqueKey { terms: terms.into_iter().map(text).collect::<Option<_>>()?, filter: rest.get(1..).and_then(text) })
+    Some(UniqueKey {
+        terms: terms.into_iter().map(text).collect::<Option<_>>()?,
+        filter: rest.get(1..).and_then(text),
+        ..UniqueKey::default()
+    })
 }

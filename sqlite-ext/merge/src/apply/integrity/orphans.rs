@@ -7,11 +7,9 @@ use maniac_base::Value;
 use maniac_sqlite_host::ReferentialAction::{self, Cascade, Restrict, SetDefault, SetNull};
 use rusqlite::Result;
 
-use super::model::Reference;
 use super::placement::Edits;
 use super::resolver::{Replacement, Resolver, Side};
 use super::row::Row;
-use super::state::State;
 use super::suspects::Orphan;
 use crate::conflict::{Conflict, Kind, Resolution};
 
@@ -97,7 +95,7 @@ impl<'m> Resolver<'m> {
         let changed = if self.has_common_key(&parent)? { self.merged.get(&parent)? } else { None };
         let successor = match &changed {
             Some(changed) => (key.on_update == Cascade).then(|| changed.clone()),
-            None => self.successor(key, side, &parent)?,
+            None => self.successor(side, &parent)?,
         };
         let mut edits = Edits::new();
         if let Some(values) = successor.and_then(|successor| successor.complete(&key.to))
@@ -107,7 +105,13 @@ impl<'m> Resolver<'m> {
             self.report(Kind::ForeignKey, side, Some(row), Some(&row.with(&key.from, values)), reason)?;
             return edits.into_values().try_for_each(|edit| self.replace(edit)).map(|()| None);
         }
-        Ok(Some(Case { orphan, side, parent, changed }))
+        let case = Case { orphan, side, parent, changed };
+        // In a repair the policy alone decides, so that 'ours' deletes no later row.
+        match self.plan.is_repair {
+            false => Ok(Some(case)),
+            true if side == self.winner => self.withdraw(&case).map(|()| None),
+            true => self.detach(&case.orphan, "is gone").map(|()| None),
+        }
     }
 
     /// Returns the row that an orphan has referred to, unless that row cannot be kept.
@@ -122,21 +126,9 @@ impl<'m> Resolver<'m> {
         Ok(None)
     }
 
-    /// Returns the new row that stands for a missing row of `side`. It has one of its unique keys,
-    /// as after an earlier merge, or is evidently that row under another primary key.
-    fn successor(&self, key: &Reference, side: Side, missing: &Row<'m>) -> Result<Option<Row<'m>>> {
-        let (relation, mut candidates) = (missing.relation, self.merged.duplicates(missing, 0)?);
-        let others = Vec::from_iter(relation.writable().filter(|&n| relation.table.key_position(n) == 0));
-        let is_set =
-            |&n: &usize| ![Value::Null, relation.table.columns[n].default_value()].contains(&missing.values[n]);
-        if candidates.is_empty() && key.on_update == Cascade && others.iter().any(is_set) {
-            let alike = |state: &State<'_>| state.find(relation, &others, &missing.pick(&others));
-            candidates = alike(&self.merged)?;
-            if candidates.len() != 1 || alike(self.side(side))?.len() != 1 {
-                return Ok(None);
-            }
-        }
-        let Some(row) = candidates.into_iter().next() else { return Ok(None) };
+    /// Returns the new row that a rule identifies with a missing row of `side`.
+    fn successor(&self, side: Side, missing: &Row<'m>) -> Result<Option<Row<'m>>> {
+        let Some(row) = self.merged.identical(missing, 0)? else { return Ok(None) };
         Ok(self.version(side, &row)?.is_none().then_some(row))
     }
 
@@ -263,6 +255,7 @@ impl<'m> Resolver<'m> {
 }
 
 fn conflict(Orphan { key, row }: &Orphan<'_>) -> Conflict {
+    let reason = format!("the row would refer to no row of {}", key.parent);
     let (new, current) = (Some(row.json()), Some(format!("refers to no row of {}", key.parent)));
-    Conflict { new, current, ..Conflict::new(Kind::ForeignKey, &key.child, row.key_json(), None) }
+    Conflict { new, current, ..Conflict::new(Kind::ForeignKey, &key.child, row.key_json(), Some(reason)) }
 }

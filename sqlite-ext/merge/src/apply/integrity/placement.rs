@@ -1,5 +1,6 @@
 //! Resolves UNIQUE and CHECK constraints. A rejected row that the winning side has falls back to
-//! that side's values. Any other row is united with the row that has its unique key.
+//! that side's values. Any other row leaves with its
+//! children, unless the rule 'identified by' unites it with the row that has its unique key.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +10,10 @@ use rusqlite::Result;
 use super::model::Reference;
 use super::resolver::{Replacement, Resolver, Side};
 use super::row::{Row, RowKey, Values, encoded};
+use super::suspects::Orphan;
 use crate::apply::engine::Rejected;
 use crate::conflict::{Conflict, Kind};
+use crate::rules::Rule;
 use crate::spool::each;
 
 /// Changes of references that are made together, because their parents may have exchanged keys.
@@ -67,7 +70,7 @@ impl<'m> Resolver<'m> {
         };
         // A rowid has misled if that version is in the table already.
         if preferred.primary_key().is_none()
-            && self.merged.duplicates(&preferred, 0)?.iter().any(|row| row.differences(&preferred).is_empty())
+            && self.merged.duplicates(&preferred)?.iter().any(|row| row.differences(&preferred).is_empty())
         {
             return self.unite(from, wanted, violation);
         }
@@ -83,9 +86,9 @@ impl<'m> Resolver<'m> {
         Ok(Some(stored))
     }
 
-    /// Discards a row in favour of the one that has its unique key, if there is one.
+    /// Discards a row in favour of an identical one, or else together with its children.
     fn unite(&mut self, from: &Row<'m>, wanted: &Row<'m>, violation: &str) -> Result<Option<Row<'m>>> {
-        let survivor = self.merged.duplicates(wanted, 0)?.into_iter().next();
+        let survivor = self.merged.identical(wanted, 0)?;
         // Their version of a row without a key is unknown after VACUUM, but ours is valid too.
         if survivor.is_none()
             && wanted.primary_key().is_none()
@@ -102,6 +105,20 @@ impl<'m> Resolver<'m> {
         };
         self.report(Kind::Constraint, self.winner.other(), Some(from), survivor.as_ref(), reason)?;
         self.discard(from);
+        if survivor.is_none() {
+            let advice = self.merged.duplicates(wanted)?.first().and_then(|other| likely_identity(wanted, other));
+            if let Some((conflict, rule)) = self.conflicts.last_mut().zip(advice) {
+                conflict.rules.push(format!("{}={rule}", conflict.table));
+            }
+            // A child that refers to the unique key itself would pass to the other row.
+            for key in self.model.keys_to(from.relation) {
+                if !self.merged.find(from.relation, &key.to, &from.pick(&key.to))?.is_empty() {
+                    for row in self.children_of_lost(key, from)? {
+                        self.detach(&Orphan { key, row }, "has lost its key to another row")?;
+                    }
+                }
+            }
+        }
         Ok(survivor)
     }
 
@@ -122,7 +139,7 @@ impl<'m> Resolver<'m> {
             self.report(Kind::Constraint, self.winner.other(), Some(&other), Some(row), reason)?;
             self.replaced.push(Replacement { from: other, to: row.clone() });
         }
-        while let Some(duplicate) = self.merged.duplicates(row, 0)?.pop() {
+        while let Some(duplicate) = self.merged.duplicates(row)?.pop() {
             self.delete(&duplicate)?;
             self.unplaced.push_back(Replacement { from: duplicate.clone(), to: duplicate });
         }
@@ -180,4 +197,13 @@ impl<'m> Resolver<'m> {
         }
         is_new
     }
+}
+
+/// Returns advice for two rows that differ only in their primary keys, and have one unique name.
+fn likely_identity(one: &Row<'_>, other: &Row<'_>) -> Option<Rule> {
+    let (table, keys) = (&one.relation.table, &one.relation.unique_keys);
+    let key =
+        keys.iter().find(|key| !key.identifies && key.columns.iter().any(|n| one.values[*n].as_str().is_some()))?;
+    let names = key.columns.iter().map(|n| table.columns[*n].name.to_ascii_lowercase());
+    one.differences(other).iter().all(|n| table.key_position(*n) != 0).then(|| Rule::IdentifiedBy(names.collect()))
 }

@@ -36,7 +36,7 @@ pub struct Replacement<'m> {
 
 pub struct Resolver<'m> {
     pub model: &'m Model,
-    plan: &'m MergePlan,
+    pub plan: &'m MergePlan,
     pub merged: State<'m>,
     sides: [State<'m>; 2],
     /// The side that the policy prefers.
@@ -123,9 +123,7 @@ impl<'m> Resolver<'m> {
         } else if self.appended.contains(&row.key()) || self.plan.with_moved_rows.contains(&row.relation.table.name) {
             return Ok(false);
         }
-        // A rowid may have been reused, so half of the columns must be equal too.
-        let versions = self.sides[0].get(row)?.zip(self.sides[1].get(row)?);
-        Ok(versions.is_some_and(|(ours, theirs)| 2 * ours.differences(&theirs).len() <= row.values.len()))
+        Ok(self.sides[0].get(row)?.and(self.sides[1].get(row)?).is_some())
     }
 
     /// Returns a merged row as a side has it.
@@ -209,8 +207,10 @@ impl<'m> Resolver<'m> {
     /// Adds the conflicts and the changed rows to the result of the merge.
     pub fn finish(mut self, applied: &mut Applied) -> Result<()> {
         for (row, existed) in self.written.values() {
-            let now = self.merged.get(row)?;
-            applied.rows += u64::from(now.map_or(*existed, |now| !existed || !now.differences(row).is_empty()));
+            let before = self.side(Side::Ours).get(row)?;
+            let changes = |now: Option<&Row<'m>>| u64::from(now.map(Row::json) != before.as_ref().map(Row::json));
+            applied.rows += changes(self.merged.get(row)?.as_ref());
+            applied.rows = applied.rows.saturating_sub(changes(existed.then_some(row)));
         }
         applied.rolled_back |= self.conflicts.iter().any(Conflict::is_unresolved);
         applied.conflicts.append(&mut self.conflicts);

@@ -8,7 +8,7 @@ use maniac_sqlite_format::{Affinity, Collation, Column, quote_identifier};
 use maniac_sqlite_host::{base_value, is_constraint};
 use rusqlite::{Connection, Result, StatementStatus};
 
-use super::model::{Model, Reference, Relation};
+use super::model::{Model, Reference, Relation, UniqueKey};
 use super::row::{Row, Values};
 use crate::apply::table::Statements;
 use crate::planner::{Renumbered, new_id};
@@ -175,15 +175,25 @@ impl<'c> State<'c> {
         )
     }
 
-    /// Returns, for each unique key after the first `skipped`, the row with the values of `row`.
-    pub fn duplicates<'m>(&self, row: &Row<'m>, skipped: usize) -> Result<Vec<Row<'m>>> {
+    /// Returns the rows that have a unique key of `row`.
+    pub fn duplicates<'m>(&self, row: &Row<'m>) -> Result<Vec<Row<'m>>> {
+        self.by_keys(row, row.relation.unique_keys.iter())
+    }
+
+    /// Returns the row that is identical to `row` by a unique key after the first `skipped`.
+    pub fn identical<'m>(&self, row: &Row<'m>, skipped: usize) -> Result<Option<Row<'m>>> {
+        let keys = row.relation.unique_keys.iter().skip(skipped).filter(|key| key.identifies);
+        Ok(self.by_keys(row, keys)?.into_iter().next())
+    }
+
+    fn by_keys<'m>(&self, row: &Row<'m>, keys: impl Iterator<Item = &'m UniqueKey>) -> Result<Vec<Row<'m>>> {
         let (relation, mut found) = (row.relation, Vec::new());
         let fields = relation.table.columns.iter().zip(&row.values).enumerate().map(|(n, (column, value))| {
             format!("{} {} AS {}", typed(n + 1, value, column), self.collate(&column.collation), relation.column(n))
         });
         let given =
             format!("(SELECT {}) {}", Vec::from_iter(fields).join(", "), quote_identifier(&relation.table.name));
-        for key in relation.unique_keys.iter().skip(skipped) {
+        for key in keys {
             let filter = key.filter.as_deref().unwrap_or("1");
             let tests =
                 key.terms.iter().map(|term| format!(" AND {term} = +(SELECT {term} FROM {given} WHERE {filter})"));

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use maniac_sqlite_format::{ModuleCall, Schema, Table, TableKind, quote_identifier};
 
-use super::triggers::mentions;
+use super::triggers::{feeds, mentions};
+use crate::conflict::{Conflict, Policy};
+use crate::rules::{Rule, Rules};
 
 /// The content of a virtual table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,6 +77,36 @@ pub fn unmaintained_indexes(schema: &Schema) -> Vec<String> {
     let external =
         virtual_tables(schema).into_values().filter(|found| matches!(found.content, Content::External { .. }));
     external.map(|found| found.table.name.clone()).filter(|name| !triggers().any(|sql| mentions(sql, name))).collect()
+}
+
+/// Returns the full-text tables and R-Trees that neither a trigger nor a rule ties to a table. As
+/// advice, each has the table whose name and columns are most like its own.
+pub fn undeclared_indexes(schema: &Schema, rules: &Rules) -> Vec<(String, Option<String>)> {
+    let undeclared = virtual_tables(schema).into_iter().filter_map(|(name, index)| {
+        let (Content::Documents { columns } | Content::Entries { columns, .. }) = &index.content else { return None };
+        let likeness = |table: &&Arc<Table>| {
+            let shared = table
+                .columns
+                .iter()
+                .filter(|own| own.name != "id" && columns.iter().any(|other| other.eq_ignore_ascii_case(&own.name)));
+            (name.contains(&table.name.to_ascii_lowercase()) && table.name.len() > 2, shared.count())
+        };
+        let tables = || {
+            schema.tables.iter().filter(|table| table.kind == TableKind::Ordinary && !table.name.starts_with("maniac_"))
+        };
+        let table = tables().max_by_key(likeness).filter(|table| likeness(table) > (false, 0));
+        (!tables().any(|table| feeds(schema, rules, table, &name)))
+            .then(|| (index.table.name.clone(), table.map(|table| table.name.clone())))
+    });
+    undeclared.collect()
+}
+
+/// Returns the conflict about one of the [`undeclared_indexes`].
+pub fn undeclared_index((index, table): &(String, Option<String>), policy: Policy) -> Conflict {
+    let reason = "no trigger or rule 'indexed by' says which rows it describes, so its entries may come to belong to \
+                  other rows (a policy merges them as they are)";
+    let conflict = Conflict::of_object("table", index, reason, policy);
+    table.iter().fold(conflict, |conflict, table| conflict.advising(table, &Rule::IndexedBy(index.clone(), None)))
 }
 
 /// Returns a query for the indexed columns of the content table, if `sql` creates an

@@ -27,13 +27,16 @@ use maniac_store::Snapshot;
 pub use self::apply::{ShadowChanges, Translated, translate};
 pub use self::content::Content;
 use self::content::VirtualTable;
-pub use self::content::{content_query, unmaintained_indexes, unmergeable_tables};
+pub use self::content::{
+    content_query, undeclared_index, undeclared_indexes, unmaintained_indexes, unmergeable_tables,
+};
 pub use self::replaced::Replacements;
 use self::replaced::ShadowRule;
 pub use self::searches::{SearchInputs, Searches};
-pub use self::triggers::mentions;
+pub use self::triggers::{feeds, mentions};
 use super::columns::MergedTable;
 use super::lineages::{Lineage, Schemas, SideTable};
+use super::plan::Omitted;
 use super::plan::{Index, IndexStep, MergePlan, SchemaObject};
 use super::rowids::has_hidden_rowid;
 use super::scan;
@@ -57,16 +60,14 @@ pub struct Merge<'m> {
     pub lineages: &'m mut [Lineage],
     pub decisions: &'m mut [Decision],
     pub plan: &'m mut MergePlan,
-    /// True if some of their changes have been left out, so that their indexes do not fit.
-    pub is_partial: bool,
+    /// The changes that a repair has left out, so that their indexes do not fit.
+    pub omitted: &'m Omitted,
     /// True if resolving conflicts may change rows that neither side has changed.
     pub may_resolve: bool,
     pub searches: &'m Searches,
     pub is_script: bool,
     pub is_revert: bool,
     pub is_pull: bool,
-    /// The tables that their side has changed, including those that are left out.
-    pub changed_at_first: &'m HashSet<String>,
 }
 
 /// A virtual table as it is in the ancestor, on our side and on their side.
@@ -175,7 +176,7 @@ impl Merge<'_> {
             Content::Opaque => index.known,
             // A row that was deleted and inserted again keeps its new rowid, unlike its old entry.
             Content::Documents { .. } | Content::Entries { .. } => {
-                self.is_partial || schema.table(maintained).is_some_and(|table| has_hidden_rowid(table))
+                self.omitted.has(maintained) || schema.table(maintained).is_some_and(|table| has_hidden_rowid(table))
             }
         };
         if self.plan.allows_temp_triggers
@@ -191,9 +192,9 @@ impl Merge<'_> {
             self.then(index, IndexStep::Write);
             return true;
         }
-        let is_torn = self.is_partial
+        let is_torn = !self.searches.contains(name)
             && !matches!(index.content, Content::External { .. })
-            && index.storage.iter().any(|table| self.changed_at_first.contains(&table.name.to_ascii_lowercase()))
+            && index.storage.iter().any(|table| self.omitted.unselected.contains(&table.name.to_ascii_lowercase()))
             && writers.iter().any(|trigger| is_changed(&trigger.table_name));
         if is_torn {
             let reason =
@@ -353,7 +354,18 @@ impl Merge<'_> {
                 // If both sides recreated the table differently from the ancestor, it starts empty.
                 let base = trio.base.filter(|base| base.content == ours.content);
                 let before = base.map(|table| read::entries(self.base, table)).transpose()?.unwrap_or_default();
-                let (one, other) = (read::entries(self.ours, ours)?, read::entries(self.theirs, theirs)?);
+                let (one, mut other) = (read::entries(self.ours, ours)?, read::entries(self.theirs, theirs)?);
+                let sources = self
+                    .schemas
+                    .ours
+                    .tables
+                    .iter()
+                    .filter(|table| feeds(&self.schemas.ours, &self.plan.rules, table, name));
+                for id in sources.filter_map(|table| self.omitted.rows.get(&table.name.to_ascii_lowercase())).flatten()
+                {
+                    other.remove(id);
+                    other.extend(before.get(id).map(|entry| (*id, entry.clone())));
+                }
                 for (added, after) in [(&mut replaced.base_to_ours, &one), (&mut replaced.base_to_theirs, &other)] {
                     let mut out = Writer::new();
                     read::changes(name, columns.len(), &before, after, &mut out);
@@ -363,7 +375,7 @@ impl Merge<'_> {
             }
             Content::External { table, .. } => {
                 let content_changed = self.changed_here.contains(&table.to_ascii_lowercase());
-                let may_copy = !self.is_partial && !self.is_script;
+                let may_copy = !self.omitted.has(table) && !self.is_script;
                 if may_copy && !here && !content_changed && !self.is_view(table) && !self.is_renumbered(theirs) {
                     self.take_rows(ours, theirs, replaced);
                 } else {

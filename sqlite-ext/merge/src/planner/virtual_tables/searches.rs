@@ -4,7 +4,7 @@
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
-use maniac_sqlite_format::{ModuleCall, Schema, SchemaRow, Table, TableKind, has_keyword};
+use maniac_sqlite_format::{ModuleCall, Schema, SchemaRow, Table, has_keyword};
 use maniac_sqlite_host::is_refusal;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Draft, Snapshot};
@@ -18,8 +18,8 @@ use crate::planner::lineages::{Lineage, Schemas};
 use crate::planner::plan::{IndexStep, MergePlan};
 use crate::planner::rowids::has_hidden_rowid;
 use crate::planner::tables::Decision;
+use crate::rules::Rules;
 use crate::search::index::{Link, ROWID, SearchIndex, Storage, Version};
-use crate::search::inference::{Sample, unique_columns};
 use crate::search::reader::{Reader, shadow_table};
 use crate::search::triggers::{Insert, canonical, inserts};
 use crate::spool::Spool;
@@ -35,6 +35,7 @@ pub struct SearchInputs<'i> {
     pub changes: [&'i Spool; 2],
     pub lineages: &'i [Lineage],
     pub decisions: &'i [Decision],
+    pub rules: &'i Rules,
     /// True if the base is derived from an upgrade, which does not preserve its hidden rowids.
     pub is_upgraded: bool,
 }
@@ -82,6 +83,16 @@ fn layout(index: &VirtualTable) -> Option<(Vec<String>, Storage)> {
         .then(|| (columns.map(|column| column.name.clone()).collect(), storage))
 }
 
+/// Returns the columns that identify a table's rows on their own, and [`ROWID`].
+fn unique_columns(db: &Connection, table: &str) -> rusqlite::Result<Vec<String>> {
+    let mut names = db.prepare(
+        "SELECT lower(c.name) FROM pragma_index_list(?1) i, pragma_index_info(i.name) c \
+         WHERE i.\"unique\" AND NOT i.partial GROUP BY i.name HAVING count(*) = 1 AND c.name NOTNULL \
+         ORDER BY i.origin <> 'pk'",
+    )?;
+    [Ok(ROWID.to_owned())].into_iter().chain(names.query_map([table], |row| row.get(0))?).collect()
+}
+
 fn key_name(table: &Table, column: &str) -> String {
     let is_alias = table.rowid_alias.is_some_and(|alias| table.columns[alias].name.eq_ignore_ascii_case(column));
     if is_alias { ROWID.to_owned() } else { canonical(column) }
@@ -113,7 +124,7 @@ impl SearchInputs<'_> {
             let Some(db) = versions[side] else { continue };
             let definition = Definition { index, columns, storage, side, schema: schemas[side], db, versions };
             let (links, related) = match storage {
-                Storage::Own => definition.links_of_documents()?,
+                Storage::Own => definition.links_of_documents(self.rules)?,
                 _ if decision.make || triggers[1] != triggers[2] => continue,
                 _ => (Vec::from_iter(definition.link_of_words()?), Vec::new()),
             };
@@ -233,7 +244,7 @@ impl Definition<'_> {
     }
 
     /// Returns the links of an index that stores its documents, and all tables whose text it has.
-    fn links_of_documents(&self) -> Result<(Vec<Link>, Vec<String>)> {
+    fn links_of_documents(&self, rules: &Rules) -> Result<(Vec<Link>, Vec<String>)> {
         let (inserts, mut links) = (self.inserts(), Vec::<(Link, &Insert)>::new());
         let mut related = Vec::from_iter(inserts.iter().map(|(table, _)| table.name.clone()));
         for (table, insert) in &inserts {
@@ -251,25 +262,25 @@ impl Definition<'_> {
                 ));
             }
         }
-        let versions = Vec::from_iter(self.versions.iter().flatten().map(|db| &***db));
-        let (sample, mut candidates) = (Sample::read(&versions, self.name())?, Vec::new());
-        for table in self
-            .schema
-            .tables
-            .iter()
-            .filter(|table| table.kind == TableKind::Ordinary && !table.name.starts_with("maniac_"))
-        {
-            for key in unique_columns(self.db, &table.name)? {
-                candidates.extend(sample.candidates(&table.name, &key)?);
-            }
-        }
-        related.extend(candidates.iter().map(|candidate| candidate.link.table.clone()));
-        let link = sample.choose(&candidates, self.name())?.map(|link| {
-            match inserts.iter().find(|(table, _)| table.name == link.table) {
-                Some((_, insert)) => self.with_formulas(link, insert),
-                None => link,
-            }
+        let link = rules.indexed_by(self.name()).and_then(|(table, key, column)| {
+            let table = self.schema.table(table)?;
+            let key = if key.is_empty() { ROWID.to_owned() } else { key_name(table, key) };
+            let column = column.and_then(|name| self.columns.iter().position(|known| known.eq_ignore_ascii_case(name)));
+            let link = Link {
+                table: table.name.clone(),
+                key,
+                column,
+                formulas: vec![None; self.columns.len()],
+                ..Link::default()
+            };
+            Some(
+                inserts
+                    .iter()
+                    .find(|(of, _)| of.name == table.name)
+                    .map_or(link.clone(), |(_, insert)| self.with_formulas(link, insert)),
+            )
         });
+        related.extend(link.iter().map(|link| link.table.clone()));
         Ok((Vec::from_iter(link), related))
     }
 
@@ -302,6 +313,7 @@ impl Searches {
 
     /// Adds the indexes to a plan whose rows have been renumbered.
     pub fn add_to(mut self, plan: &mut MergePlan) {
+        self.indexes.retain(|index| !plan.index_triggers.iter().any(|trigger| mentions(&trigger.sql, &index.name)));
         plan.indexes.retain(|index| index.step != IndexStep::Rebuild || !self.contains(&index.table));
         for index in self.indexes.iter_mut().filter(|index| index.link.key == ROWID) {
             let Some(ours) = &index.versions[1] else { continue };

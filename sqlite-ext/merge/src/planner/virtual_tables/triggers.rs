@@ -3,7 +3,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use maniac_sqlite_format::{SchemaRow, Token, tokens};
+use maniac_sqlite_format::{Schema, SchemaRow, Table, Token, tokens};
+
+use crate::rules::Rules;
 
 /// Returns the table that `writers`, all triggers that write to `index`, maintain it for. Their
 /// effect must depend only on the changed row, because a repair changes rows in another order.
@@ -29,6 +31,14 @@ fn only_writes(statement: &[Token<'_>], index: &str) -> bool {
         _ => return false,
     };
     name.unquoted().eq_ignore_ascii_case(index) && !rest.iter().any(|token| token.is("from"))
+}
+
+/// Returns true if a trigger or a rule ties a virtual table to `table`, whose ids are its rowids.
+pub fn feeds(schema: &Schema, rules: &Rules, table: &Table, index: &str) -> bool {
+    let mut triggers =
+        schema.rows.iter().filter(|row| row.kind == "trigger" && row.table_name.eq_ignore_ascii_case(&table.name));
+    triggers.any(|row| row.sql.as_deref().is_some_and(|sql| mentions(sql, index)))
+        || rules.indexed_by(index).is_some_and(|(name, ..)| name.eq_ignore_ascii_case(&table.name))
 }
 
 /// Returns true if a trigger's SQL text may write to the named table.

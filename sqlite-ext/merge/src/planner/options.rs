@@ -1,0 +1,33 @@
+//! Holds the inputs of a plan, apart from its snapshots.
+
+use std::collections::HashSet;
+
+use super::renames::Rename;
+use super::renumbering::Constraints;
+use super::scope::Scope;
+use crate::conflict::Policy;
+use crate::rules::Rules;
+
+/// The choices that a merge is planned with.
+#[derive(Clone, Copy)]
+pub struct MergeOptions<'o> {
+    /// The side that wins a conflict.
+    pub policy: Policy,
+    /// The renames that the user asserts.
+    pub renames: &'o [Rename],
+    /// A rebuilt table is normally filled with our rows first. These tables start from their rows
+    /// instead, because our rows may violate the new constraints until their changes are applied.
+    pub theirs_first: &'o HashSet<String>,
+    /// True if columns that both sides added come in their order, with ours last.
+    pub has_their_order: bool,
+    /// Our constraints, if rows that collide under an automatic id are to be renumbered.
+    pub renumber: Option<&'o Constraints>,
+    /// The declared rules, with those of the call.
+    pub rules: &'o Rules,
+    /// True if their changes may include ours, as after a restore, so that a sum could count twice.
+    pub may_repeat: bool,
+    /// True if the base has been brought to the release of both sides.
+    pub is_upgraded: bool,
+    /// Present for a repair.
+    pub scope: Option<&'o Scope>,
+}

@@ -1,0 +1,285 @@
+//! Runs the stages 2 to 4 of a merge. Each takes the result of the one before.
+
+use std::collections::HashMap;
+
+use maniac_diff::match_tables;
+use maniac_sqlite_format::{Database, Schema, has_keyword};
+use maniac_store::Snapshot;
+
+use super::columns::MergedTable;
+use super::descent::descent;
+use super::diff::Diff;
+use super::equal_constraints::has_equal_constraints;
+use super::lineages::{self, Lineage, SideTable};
+use super::migrations::{Ancestor, Side};
+use super::moves::{self, Moves};
+use super::options::MergeOptions;
+use super::plan::{MergePlan, Omitted};
+use super::renames::Rename;
+use super::renumbering::{self, Renumbering};
+use super::required_columns::incomplete_rows;
+use super::rowids::Rowids;
+use super::ruled_tables::LocalTables;
+use super::tables::{self, Decision, Edited, edited};
+use super::virtual_tables::{self, Replacements, SearchInputs};
+use super::written_columns::WrittenColumns;
+use super::{rows, scan, schema};
+use crate::conflict::Policy;
+use crate::error::{MergeError, Result};
+use crate::planner::{undeclared_index, undeclared_indexes};
+use crate::schema_cache::schema_of;
+use crate::spool::Spool;
+
+/// Stage 2: each table and column, paired with its versions on both sides.
+pub struct Matched<'s> {
+    pub diff: Diff<'s>,
+    pub lineages: Vec<Lineage>,
+}
+
+impl<'s> Matched<'s> {
+    /// Fails with `BadRename` or `AmbiguousRename` if the renames are wrong or incomplete.
+    pub fn new(mut diff: Diff<'s>, renames: &[Rename]) -> Result<Matched<'s>> {
+        let ([base, ours, theirs], schemas) = (diff.snapshots, &diff.schemas);
+        let here = descent((base, &schemas.base), (ours, &schemas.ours), renames, &mut diff.ours)?;
+        let there = descent((base, &schemas.base), (theirs, &schemas.theirs), renames, &mut diff.theirs)?;
+        let is_used = |rename: &&Rename| {
+            here.iter().chain(&there).any(|pair| {
+                rename.is_of_table(pair)
+                    || rename.column_in(pair).is_some_and(|(from, to)| pair.columns[to] == Some(from))
+            })
+        };
+        if let Some(Rename { from, to }) = renames.iter().find(|rename| !is_used(rename)).cloned() {
+            return Err(MergeError::BadRename { from, to });
+        }
+        Ok(Matched { lineages: lineages::lineages(&schemas.base, here, there), diff })
+    }
+}
+
+/// Stage 3: the definition of each table, and the source of its rows.
+pub struct Decided<'s> {
+    pub diff: Diff<'s>,
+    pub lineages: Vec<Lineage>,
+    pub edited: Edited,
+    decisions: Vec<Decision>,
+}
+
+impl<'s> Decided<'s> {
+    /// Adds the statements and the conflicts of the schema to the plan.
+    pub fn new(
+        Matched { diff, lineages }: Matched<'s>,
+        local: &LocalTables,
+        options: MergeOptions<'_>,
+        plan: &mut MergePlan,
+    ) -> Result<Decided<'s>> {
+        let (MergeOptions { policy, rules, .. }, schemas) = (options, &diff.schemas);
+        let edited = Edited {
+            columns_here: WrittenColumns::read(&diff.ours, &schemas.ours)?,
+            columns_there: WrittenColumns::read(&diff.theirs, &schemas.theirs)?,
+            here: &edited(&diff.ours, &schemas.ours) | &local.filled,
+            there: &edited(&diff.theirs, &schemas.theirs) | &diff.also_changed,
+            is_repair: plan.is_repair,
+        };
+        // Our new rows get the rule 'default' only if they are inserted again.
+        let is_theirs_first = |MergedTable { table, from_ours, .. }: &MergedTable| {
+            let mut added = table.columns.iter().zip(from_ours).filter(|(_, from)| from.is_none());
+            options.theirs_first.contains(&table.name)
+                || added.any(|(column, _)| rules.default_of(&table.name, &column.name).is_some())
+        };
+        let encoding =
+            Database::open(diff.snapshots[1])?.map(|database| database.header().encoding).unwrap_or_default();
+        let choices = (policy, options.has_their_order);
+        let mut decisions =
+            tables::decide(&lineages, &edited, choices, &is_theirs_first, encoding, &mut plan.schema_conflicts);
+        local.protect(&lineages, &mut decisions, plan);
+        plan.redefined_by_loser = tables::redefined_by_loser(&lineages, &decisions, policy);
+        if !edited.there.is_empty() {
+            plan.our_unique_indexes = schema::unique_only_in_ours(schemas);
+        }
+        let decided = Decided { diff, lineages, edited, decisions };
+        if !options.is_upgraded {
+            decided.find_incomplete_migrations(options, plan)?;
+        }
+        let Decided { diff, lineages, decisions, .. } = &decided;
+        if diff.has_schema_changes
+            || decisions.iter().any(|decision| decision.drop)
+            || !plan.schema_conflicts.is_empty()
+            || !plan.our_unique_indexes.is_empty()
+        {
+            schema::plan(&diff.schemas, lineages, decisions, policy, plan);
+        }
+        Ok(decided)
+    }
+
+    fn find_incomplete_migrations(&self, options: MergeOptions<'_>, plan: &mut MergePlan) -> Result<()> {
+        let Decided { diff: Diff { snapshots: [base, ours, theirs], schemas, .. }, edited, .. } = self;
+        for (lineage, decision) in self.lineages.iter().zip(&self.decisions) {
+            let (Some(table), Some(here), Some(there)) = (&lineage.base, &lineage.ours, &lineage.theirs) else {
+                continue;
+            };
+            let here = Side { snapshot: ours, schema: &schemas.ours, table: here, written: &edited.columns_here };
+            let there =
+                Side { snapshot: theirs, schema: &schemas.theirs, table: there, written: &edited.columns_there };
+            let ancestor = Ancestor { snapshot: base, schema: &schemas.base, table, rules: options.rules };
+            let reason = match options.scope {
+                _ if decision.resolved || lineage.is_shadow() || lineage.is_virtual() => None,
+                Some(scope) if scope.is_revert => ancestor.later_migration(here, there)?,
+                _ => ancestor.incomplete_migration(here, there)?,
+            };
+            plan.schema_conflicts.extend(reason.map(|reason| tables::conflict(lineage, reason, options.policy)));
+        }
+        Ok(())
+    }
+
+    /// Stage 4: takes the changes of the diff, and adds the merged rows and their conflicts to the plan.
+    pub fn merge_rows(&mut self, omitted: &Omitted, options: MergeOptions<'_>, plan: &mut MergePlan) -> Result<()> {
+        let MergeOptions { policy, rules, renumber, may_repeat, is_upgraded, scope, .. } = options;
+        let (is_revert, is_script) = scope.map_or((false, false), |scope| (scope.is_revert, scope.is_script));
+        let (snapshots @ [base, ours, theirs], changes) = (self.diff.snapshots, [&self.diff.ours, &self.diff.theirs]);
+        let (schemas, lineages, decisions) = (&mut self.diff.schemas, &mut self.lineages, &mut self.decisions);
+        let searches = SearchInputs { is_upgraded, schemas, snapshots, changes, lineages, decisions, rules };
+        let searches = if is_script { Default::default() } else { searches.find()? };
+        let replaced = &virtual_tables::Merge {
+            schemas,
+            base,
+            ours,
+            theirs,
+            changed_here: &self.edited.here,
+            changed_there: &self.edited.there,
+            lineages,
+            decisions,
+            plan,
+            omitted,
+            may_resolve: policy != Policy::Abort,
+            searches: &searches,
+            is_pull: options.has_their_order,
+            is_script,
+            is_revert,
+        }
+        .run()?;
+        let (whole, moves) = (&replaced.whole(self.refilled_rows()?)?, &self.match_rows(replaced, options, plan)?);
+        searches.add_to(plan);
+
+        let Decided { diff: Diff { schemas, settings, .. }, lineages, decisions, .. } = &*self;
+        let sides = rows::Sides {
+            schemas,
+            lineages,
+            decisions,
+            moves,
+            whole,
+            replaced,
+            renumber,
+            is_revert,
+            rules,
+            may_repeat,
+        };
+        rows::plan(&sides, plan)?;
+        for (lineage, decision) in lineages.iter().zip(decisions) {
+            plan.tables.tables.extend(decision.merged.iter().map(|merged| merged.table.clone()));
+            let overwritten = lineage.ours.iter().filter(|ours| decision.overwrites(&ours.table));
+            plan.overwritten.extend(overwritten.map(|ours| ours.table.name.clone()));
+        }
+        plan.resolves_constraints = has_equal_constraints(schemas, lineages, plan);
+        plan.refusals.extend(incomplete_rows(decisions, plan)?);
+        if !omitted.is_selection {
+            settings.numbers(plan);
+        }
+        settings.counters(lineages, decisions, plan);
+        Ok(())
+    }
+
+    /// Returns inserts of all their rows, for the tables that are refilled from their side.
+    fn refilled_rows(&self) -> Result<Spool> {
+        let refilled = self.lineages.iter().zip(&self.decisions).filter(|(_, decision)| decision.rows.is_whole());
+        let names = Vec::from_iter(refilled.filter_map(|(lineage, _)| Some(&lineage.theirs.as_ref()?.table.name)));
+        let (theirs, mut rows) = (self.diff.snapshots[2], self.diff.theirs.sibling());
+        if !names.is_empty() {
+            for pair in match_tables(&Schema::default(), &*schema_of(theirs)?) {
+                if pair.new.as_ref().is_some_and(|table| table.is_tracked() && names.contains(&&table.name)) {
+                    scan::append_table(theirs, theirs, &pair, &mut rows)?;
+                }
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Returns both sides' changes under keys that mean one row: renumbered, and without moves.
+    fn match_rows(
+        &mut self,
+        replaced: &Replacements,
+        options: MergeOptions<'_>,
+        plan: &mut MergePlan,
+    ) -> Result<Moves> {
+        let here = replaced.base_to_ours(std::mem::take(&mut self.diff.ours))?;
+        let there = replaced.base_to_theirs(std::mem::take(&mut self.diff.theirs))?;
+        let Decided { diff: Diff { schemas, settings, .. }, lineages, .. } = &*self;
+        let (snapshots @ [base, ours, theirs], mut renumbering) = (self.diff.snapshots, Renumbering::default());
+        if let Some(constraints) = options.renumber {
+            let (schema, base_to_ours, base_to_theirs) = (&schemas.ours, &here, &there);
+            renumbering = renumbering::Inputs {
+                constraints,
+                lineages,
+                schema,
+                snapshots,
+                settings,
+                base_to_ours,
+                base_to_theirs,
+            }
+            .plan(plan)?;
+        }
+        let documents = [(ours, &schemas.ours), (theirs, &schemas.theirs)].map(|(side, schema)| {
+            let content = |n: usize| {
+                Some((n, schema.table(&format!("{}_content", lineages[n].ours.as_ref()?.table.name))?.clone()))
+            };
+            let unkeyed = (0..lineages.len()).filter(|n| replaced.is_document(*n) && !replaced.keyed.contains(n));
+            let content: HashMap<_, _> = unkeyed.filter_map(content).collect();
+            let may_have_moved = !content.is_empty() && (base.is_draft() || side.merge_of(base).is_some());
+            moves::Documents { may_have_moved, content }
+        });
+        let mut moves = moves::extract(lineages, (ours, here, &documents[0]), (theirs, there, &documents[1]))?;
+        if !plan.renumbered.is_empty() {
+            moves.base_to_ours = renumbering.rewrite(&moves.base_to_ours)?.changes;
+        }
+        for (n, lineage) in lineages.iter().enumerate().filter(|(n, _)| moves.has(*n)) {
+            plan.with_moved_rows.push(lineage.name().to_owned());
+            let reason =
+                replaced.is_document(n).then_some(MOVED_DOCUMENT).or(moves.unmatched.contains(&n).then_some(MOVED_ROW));
+            plan.schema_conflicts.extend(reason.map(|reason| tables::conflict(lineage, reason.into(), options.policy)));
+        }
+        Ok(moves)
+    }
+
+    /// Adds a conflict for each index without triggers or a rule that may no longer fit its rows.
+    pub fn find_undeclared_indexes(&self, policy: Policy, plan: &mut MergePlan) {
+        let schema = &self.diff.schemas.ours;
+        let changes = |table: &str| {
+            [&self.edited.here, &self.edited.there].map(|side| side.contains(&table.to_ascii_lowercase()))
+        };
+        for found @ (index, table) in &undeclared_indexes(schema, &plan.rules) {
+            // Entries whose rowids are the ids of their rows merge as those rows do.
+            let has_key_column = schema.table(index).is_some_and(|index| has_keyword(&index.sql, "unindexed"));
+            let table = table
+                .as_ref()
+                .and_then(|table| schema.table(table))
+                .filter(|table| has_key_column || table.rowid_alias.is_none());
+            let is_merged = table.is_some_and(|table| changes(&table.name) == [true; 2] && changes(index) == [true; 2]);
+            let has_moved = !plan.renumbered.is_empty() && changes(index)[0];
+            plan.schema_conflicts.extend((has_moved || is_merged).then(|| undeclared_index(found, policy)));
+        }
+    }
+
+    /// Returns the rowids that the rows of the merged tables have on one side.
+    pub fn rowids(&self, snapshot: &Snapshot, side: fn(&Lineage) -> &Option<SideTable>) -> Rowids {
+        let pairs = self.lineages.iter().zip(&self.decisions);
+        Rowids::new(
+            snapshot,
+            pairs.filter_map(|(lineage, decision)| {
+                Some([&*side(lineage).as_ref()?.table, &*decision.merged.as_ref()?.table])
+            }),
+        )
+    }
+}
+
+const MOVED_DOCUMENT: &str = "a document has another rowid than in the merge base, as after an earlier merge (either \
+                              policy matches documents by their content, and gives new ones unused rowids)";
+const MOVED_ROW: &str = "it has no primary key, and a row that both sides changed may have another rowid, as after \
+                         VACUUM (a policy may keep both versions of the row; declare a primary key)";

@@ -1,0 +1,129 @@
+//! Compares one table in the results of both sides' upgrades.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use maniac_sqlite_format::Schema;
+use maniac_sqlite_host::ForeignKey;
+use maniac_sqlite_host::private_connection::to_snapshot;
+use rusqlite::Connection;
+
+use super::edits::{Edit, Edits, Side};
+use super::row::{Cell, Layout, Row, encoded};
+use crate::counters::Counters;
+use crate::error::Result;
+use crate::identity::alignment::{OURS, THEIRS};
+use crate::planner::changes;
+use crate::rules::{Rule, Rules};
+use crate::spool::Spool;
+
+/// The inputs from which the upgraded base is derived.
+pub struct Upgrades<'u> {
+    pub sides: [Side; 2],
+    /// The connections to each side's state after its upgrade, and to its head.
+    pub upgraded: [Connection; 2],
+    pub heads: [Connection; 2],
+    /// The rows in which the results of the two upgrades differ.
+    pub differences: Spool,
+    /// The schema of the new release.
+    pub schema: &'u Schema,
+    pub foreign_keys: Vec<ForeignKey>,
+    pub counters: Counters,
+    pub rules: &'u Rules,
+}
+
+impl<'u> Upgrades<'u> {
+    pub fn new(sides: [Side; 2], schema: &'u Schema, rules: &'u Rules) -> Result<Upgrades<'u>> {
+        let [ours, theirs] = &sides;
+        let upgraded = [to_snapshot(&ours.snapshot)?, to_snapshot(&theirs.snapshot)?];
+        let heads = [to_snapshot(&ours.head)?, to_snapshot(&theirs.head)?];
+        let (differences, _) = changes(&ours.snapshot, &theirs.snapshot)?;
+        let foreign_keys = rules.foreign_keys(&upgraded[OURS], schema)?;
+        Ok(Upgrades {
+            sides,
+            upgraded,
+            heads,
+            differences,
+            schema,
+            foreign_keys,
+            counters: Counters::of(schema),
+            rules,
+        })
+    }
+}
+
+pub struct Comparison<'u> {
+    pub upgrades: &'u Upgrades<'u>,
+    pub layout: Rc<Layout>,
+}
+
+/// The rows that have one key on the two sides.
+pub struct Versions<'u> {
+    pub upgraded: [Option<Row>; 2],
+    pub edits: [Option<&'u Edit>; 2],
+}
+
+impl<'u> Comparison<'u> {
+    /// Returns true if a rowid may mean another row on each side.
+    pub fn is_shifted(&self) -> bool {
+        self.upgrades.sides.iter().any(|side| side.shifted.contains(&self.layout.table))
+    }
+
+    pub fn edits(&self, side: usize) -> Option<&'u Edits> {
+        self.upgrades.sides[side]
+            .edits
+            .get(&(self.layout.table.clone(), self.layout.null_key))
+            .filter(|_| !self.is_shifted())
+    }
+
+    pub fn read(&self, sides: &[Connection; 2], key: &[Cell]) -> Result<[Option<Row>; 2]> {
+        Ok([self.layout.read(&sides[OURS], key)?, self.layout.read(&sides[THEIRS], key)?])
+    }
+
+    /// Visits the keys whose rows differ, and those of equal rows that our edits may have reached.
+    pub fn each_key(&self, visit: &mut dyn FnMut(&[Cell], Versions<'u>) -> Result<()>) -> Result<()> {
+        let (Upgrades { upgraded, differences, sides, .. }, owner) = (self.upgrades, self.owner());
+        let versions = |key: &[Cell]| {
+            let edits = [OURS, THEIRS].map(|side| self.edits(side)?.get(&encoded(key)));
+            self.read(upgraded, key).map(|upgraded| Versions { upgraded, edits })
+        };
+        self.layout.each_key(differences, &mut |key| visit(key, versions(key)?))?;
+        let edited = self.edits(OURS).into_iter().flat_map(Edits::values).filter_map(|edit| edit.key(&self.layout));
+        let parents = sides[OURS].referenced.iter().filter(|((table, _), _)| Some(table) == owner.as_ref());
+        let keys = edited.chain(parents.map(|(_, id)| vec![id.clone()]));
+        for key in BTreeMap::from_iter(keys.map(|key| (encoded(&key), key))).into_values() {
+            let versions = versions(&key)?;
+            if versions.upgraded[OURS] == versions.upgraded[THEIRS] {
+                visit(&key, versions)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the lower-case name of the table whose rows the key names, if it has one column.
+    fn owner(&self) -> Option<String> {
+        let [key] = self.layout.key[..] else { return None };
+        Some(self.layout.parents[key].as_ref().unwrap_or(&self.layout.table).to_ascii_lowercase())
+    }
+
+    /// Returns the new columns of a row that the upgrade may have computed from both sides' edits, as
+    /// its foreign keys suggest. Neither result is then right, even if both are equal.
+    pub fn stale_columns(&self, key: &[Cell], Versions { upgraded, edits }: &Versions<'_>) -> Vec<usize> {
+        let (Upgrades { sides, rules, .. }, layout) = (self.upgrades, &self.layout);
+        let Some(row) = upgraded.iter().flatten().next() else { return Vec::new() };
+        let is_tied = [OURS, THEIRS].map(|side| {
+            let earlier = edits.iter().flatten().flat_map(|edit| edit.parents.clone());
+            row.parents().map(|(parent, _)| parent).chain(earlier).any(|parent| sides[side].changed.contains(&parent))
+                || upgraded[side].is_some()
+                    && self.owner().is_some_and(|owner| sides[side].referenced.contains_key(&(owner, encoded(key))))
+        });
+        let is_stale =
+            [OURS, THEIRS].into_iter().any(|side| is_tied[side] && (is_tied[1 - side] || edits[1 - side].is_some()));
+        let is_computed = |name: &String| {
+            sides.iter().any(|side| side.computed.contains(&(layout.table.clone(), name.clone())))
+                && rules.own(&layout.table, name).is_none_or(|rule| *rule == Rule::Sum)
+        };
+        let is_new = edits.iter().all(|edit| edit.is_some_and(|edit| edit.before.is_none()));
+        (0..layout.columns.len()).filter(|n| is_stale && !is_new && is_computed(&layout.columns[*n])).collect()
+    }
+}

@@ -1,0 +1,135 @@
+//! Handles the rows of a repair whose ids later rows have taken.
+//!
+//! With the rule 'renumber', they move to unused ids in a draft of their version. Their references
+//! and index entries follow there, so the planner sees ordinary inserts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maniac_changeset::Op;
+use maniac_sqlite_format::{Schema, quote_identifier};
+use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_store::Snapshot;
+use rusqlite::Connection;
+
+use crate::apply::constraints;
+use crate::conflict::{Conflict, Kind, object_key};
+use crate::error::Result;
+use crate::identity::ids::{NewIds, RowsById};
+use crate::identity::relocation::relocated;
+use crate::options::{Options, Renumbers};
+use crate::planner::{Constraints, MergePlan, id_column, undeclared_index, undeclared_indexes};
+use crate::rules::Rule;
+use crate::schema_cache::schema_of;
+use crate::sync_check::references::likely_references;
+
+#[derive(Default)]
+pub struct ReusedIds {
+    pub new_ids: NewIds,
+    /// The tables that would need the rule.
+    undeclared: BTreeSet<String>,
+    /// The columns and indexes that may hold such ids without a declaration.
+    conflicts: Vec<Conflict>,
+}
+
+impl ReusedIds {
+    /// Moves the rows of `theirs` that `plan` has found, and lets the selected key follow.
+    pub fn resolve(
+        [base, ours]: [&Snapshot; 2],
+        theirs: &mut Snapshot,
+        plan: &MergePlan,
+        options: &mut Options,
+    ) -> Result<ReusedIds> {
+        let (rules, mut reused) = (&plan.rules, ReusedIds::default());
+        let (db, schema) = (to_snapshot(theirs)?, schema_of(theirs)?);
+        let (constraints, mut taken) = (constraints::read(&db, theirs, rules)?, BTreeMap::<&str, Vec<_>>::new());
+        plan.reused_ids.iter().for_each(|(table, id)| taken.entry(table).or_default().push(*id));
+        // An id that is a foreign key follows its parent.
+        taken.retain(|table, _| {
+            schema
+                .table(table)
+                .and_then(|table| id_column(table))
+                .is_some_and(|id| constraints.foreign_keys.iter().all(|key| key.child != id))
+        });
+        let renumbers = |table: &str| options.renumbers == Renumbers::All || rules.renumbers(table);
+        for (table, ids) in taken.iter().filter(|(table, _)| renumbers(table)) {
+            let [before, here, there] = [base, ours, theirs].map(|snapshot| RowsById::open(snapshot, table));
+            let (before, Some(here), Some(there)) = (before?, here?, there?) else { continue };
+            let unused = (before.map_or(Ok(0), |rows| rows.last_id())?.max(here.last_id()?).max(there.last_id()?)
+                ..=i64::MAX)
+                .skip(1);
+            ids.iter().zip(unused).for_each(|(old, new)| reused.new_ids.insert(table, *old, new));
+        }
+        *theirs = relocated(theirs, &reused.new_ids, rules)?;
+        for (table, ids) in taken.iter_mut().filter(|(table, _)| !renumbers(table)) {
+            let (Some(here), Some(there)) = (RowsById::open(ours, table)?, RowsById::open(theirs, table)?) else {
+                continue;
+            };
+            // An equal row was probably restored before, so it is no reason to advise the rule.
+            for id in std::mem::take(ids) {
+                ids.extend((here.record(id)? != there.record(id)?).then_some(id));
+            }
+            reused.undeclared.extend((!ids.is_empty()).then(|| table.to_string()));
+        }
+        let scope = options.scope.get_or_insert_default();
+        scope.has_new_ids = !reused.new_ids.is_empty();
+        if let Some((key, row)) = scope.key.as_mut().zip(reused.new_ids.rows().next()) {
+            *key = row.new.to_string();
+        }
+        if !scope.ignores_foreign_keys {
+            reused.find_references(&db, &schema, &constraints, &taken)?;
+        }
+        let indexes = undeclared_indexes(&schema, rules).into_iter();
+        let written =
+            indexes.filter(|(name, _)| !taken.is_empty() && plan.indexes.iter().any(|index| index.table == *name));
+        reused.conflicts.extend(written.map(|index| undeclared_index(&index, options.policy)));
+        Ok(reused)
+    }
+
+    /// Adds a conflict for each column that is named like a reference, and holds one of the ids.
+    fn find_references(
+        &mut self,
+        db: &Connection,
+        schema: &Schema,
+        constraints: &Constraints,
+        taken: &BTreeMap<&str, Vec<i64>>,
+    ) -> Result<()> {
+        for (table, field, parent) in likely_references(schema) {
+            let Some((_, column)) = table.changeset_columns().nth(field) else { continue };
+            let name = (table.name.to_ascii_lowercase(), column.name.to_ascii_lowercase());
+            if let Some(ids) = taken.get(&*parent.name)
+                && constraints.foreign_keys.iter().all(|key| key.child != name)
+            {
+                let (ids, target) = (
+                    Vec::from_iter(ids.iter().map(i64::to_string)).join(", "),
+                    format!("{}.{}", table.name, column.name),
+                );
+                let sql = format!(
+                    "SELECT 1 FROM {} WHERE {} IN ({ids})",
+                    quote_identifier(&name.0),
+                    quote_identifier(&name.1)
+                );
+                let reason = format!(
+                    "{target} has no foreign key, but may hold a reused id of {} (if it does not, ignore foreign keys)",
+                    parent.name
+                );
+                let conflict =
+                    Conflict::new(Kind::ForeignKey, &table.name, object_key("column", &column.name), Some(reason));
+                self.conflicts.extend(
+                    db.prepare(&sql)?
+                        .exists([])?
+                        .then(|| conflict.advising(&target, &Rule::References(parent.name.clone()))),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    pub fn add_to(&self, plan: &mut MergePlan) {
+        plan.schema_conflicts.extend(self.conflicts.iter().cloned());
+        let is_insert =
+            |conflict: &&mut Conflict| conflict.op == Some(Op::Insert) && self.undeclared.contains(&conflict.table);
+        for conflict in plan.conflicts.iter_mut().filter(is_insert) {
+            conflict.rules = vec![format!("{}={}", conflict.table, Rule::Renumber)];
+        }
+    }
+}

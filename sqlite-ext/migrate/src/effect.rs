@@ -1,0 +1,162 @@
+//! Finds out whether a branch still has the effect of a completed migration.
+//!
+//! The log does not mark a reset or a revert. So each definition and row that the cutover changed
+//! is compared with the head. docs/migrations.md has the rules, under "Run a script again".
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maniac_history::schema_of;
+use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::sql_value;
+use maniac_store::Snapshot;
+use rusqlite::{Connection, OptionalExtension, Statement, params_from_iter};
+
+use crate::changes::{ChangeFinder, objects_of};
+use crate::error::{MigrateError, Result};
+use crate::layout::{Key, Layout, encoded, owned_values};
+use crate::scratch::{HEADER_FIELDS, header_field};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    Present,
+    Undone,
+    Unknown,
+}
+
+/// Positions in the list of compared databases. Each later cutover adds its before and its after.
+const BEFORE: usize = 0;
+const AFTER: usize = 1;
+const HEAD: usize = 2;
+
+/// The state at the head of one thing that the cutover changed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Finding {
+    /// It is as the script wrote it, or as later migrations have changed it from there.
+    Kept,
+    /// It is still missing, as it could also be after a reset to a much older version.
+    Missing,
+    Restored,
+    Overwritten,
+}
+
+/// Compares a cutover, which changed `tables`, with `head`. `later` has the cutovers since, newest
+/// first. Each one is given as the snapshots before and after it.
+pub fn effect(
+    cutover: &[Snapshot; 2],
+    tables: &BTreeSet<String>,
+    head: &Snapshot,
+    later: &[[Snapshot; 2]],
+    should_continue: &dyn Fn() -> bool,
+) -> Result<Effect> {
+    let snapshots = cutover.iter().chain([head]).chain(later.iter().flatten());
+    let dbs = snapshots.map(to_snapshot).collect::<Result<Vec<_>, _>>()?;
+    dbs.iter().try_for_each(|db| db.execute_batch("BEGIN"))?;
+    let (schemas, mut findings) = (dbs.iter().map(definitions).collect::<Result<Vec<_>>>()?, BTreeSet::new());
+    for name in schemas[BEFORE].keys().chain(schemas[AFTER].keys()) {
+        findings.extend(classify(&Vec::from_iter(schemas.iter().map(|schema| schema.get(name)))));
+    }
+    let changes_schema = !findings.is_empty();
+    for table in tables.iter().filter(|table| !table.starts_with("sqlite_")) {
+        findings.extend(compare_rows(&dbs, table, should_continue)?);
+    }
+    // The application's own writes can also restore rows, and a rename also removes a table.
+    let is_as_before = || -> Result<bool> {
+        Ok(match changes_schema {
+            true => objects_of(&*schema_of(&cutover[BEFORE])?) == objects_of(&*schema_of(head)?),
+            false => ChangeFinder::new(cutover[BEFORE].clone())?.advance(head)?.is_some_and(|rows| rows.is_empty()),
+        })
+    };
+    Ok(match Vec::from_iter(findings).as_slice() {
+        [Finding::Restored] if is_as_before()? => Effect::Undone,
+        all if all.contains(&Finding::Restored) => Effect::Unknown,
+        [] | [Finding::Missing] | [Finding::Kept, ..] => Effect::Present,
+        _ => Effect::Unknown,
+    })
+}
+
+/// Takes one thing's value in each database. Returns `None` if the cutover did not change it.
+fn classify<T: PartialEq>(values: &[Option<T>]) -> Option<Finding> {
+    let (before, after, head) = (&values[BEFORE], &values[AFTER], &values[HEAD]);
+    let without_later = values[HEAD + 1..]
+        .chunks(2)
+        .fold(head, |value, later| if value != after && *value == later[AFTER] { &later[BEFORE] } else { value });
+    (before != after).then_some(match (without_later == after, head == before) {
+        (true, false) if after.is_some() => Finding::Kept,
+        (true, false) => Finding::Missing,
+        (false, true) => Finding::Restored,
+        // If a later migration has restored the old value, an undo would leave no trace in it.
+        _ => Finding::Overwritten,
+    })
+}
+
+/// Returns the objects, columns and header fields of a database, by kind and name.
+fn definitions(db: &Connection) -> Result<BTreeMap<String, String>> {
+    let mut select = db.prepare(
+        "WITH o AS (SELECT * FROM sqlite_master WHERE name NOT GLOB 'sqlite_*') \
+         SELECT type || quote(name), sql FROM o UNION ALL \
+         SELECT quote(o.name) || '.' || c.name, c.type \
+         FROM o, pragma_table_xinfo(CASE WHEN o.type = 'table' AND o.rootpage THEN o.name ELSE '' END) c",
+    )?;
+    let mut all: BTreeMap<String, String> = select.query_map([], |row| row.try_into())?.collect::<Result<_, _>>()?;
+    for field in HEADER_FIELDS {
+        all.insert(field.to_owned(), header_field(db, field)?.to_string());
+    }
+    Ok(all)
+}
+
+/// Compares the changed values in the columns that a table has before and after the cutover.
+fn compare_rows(dbs: &[Connection], table: &str, should_continue: &dyn Fn() -> bool) -> Result<BTreeSet<Finding>> {
+    let layouts = dbs.iter().map(|db| Layout::read(db, table, false)).collect::<Result<Vec<_>>>()?;
+    let (mut columns, mut findings) = (layouts[BEFORE].values(), BTreeSet::new());
+    columns.retain(|column| layouts[AFTER].values().contains(column));
+    if columns.is_empty() {
+        return Ok(findings);
+    }
+    // VACUUM and rebuilds keep declared keys, but not hidden rowids.
+    let is_declared = !declared_key(&layouts[BEFORE]).is_empty();
+    let key_of = |layout: &Layout| if is_declared { declared_key(layout) } else { layout.key() };
+    let (table, key_len, mut lookups) = (quote_identifier(table), key_of(&layouts[BEFORE]).len(), Vec::new());
+    for (db, layout) in dbs.iter().zip(&layouts) {
+        let (key, own) = (key_of(layout), layout.values());
+        let values = Vec::from_iter(columns.iter().map(|name| if own.contains(name) { name } else { "'(dropped)'" }));
+        let sql = format!("SELECT {} FROM {table} WHERE {} IS ?", values.join(", "), key.join(" IS ? AND "));
+        lookups.push((key.len() == key_len).then(|| db.prepare(&sql)).transpose()?);
+    }
+    for side in [BEFORE, AFTER].into_iter().filter(|side| key_of(&layouts[*side]).len() == key_len) {
+        let mut select = dbs[side].prepare(&format!("SELECT {} FROM {table}", key_of(&layouts[side]).join(", ")))?;
+        for key in select.query_map([], |row| Ok(owned_values(row)))? {
+            if !should_continue() {
+                return Err(MigrateError::Interrupted);
+            }
+            findings.extend(compare_row(&mut lookups, &key?, side)?);
+        }
+    }
+    Ok(findings)
+}
+
+/// Compares the row with a key from `side`. A row that both sides have counts for the first one.
+fn compare_row(lookups: &mut [Option<Statement<'_>>], key: &Key, side: usize) -> Result<Option<Finding>> {
+    let read = |lookup: &mut Option<Statement<'_>>| {
+        let Some(lookup) = lookup else { return Ok(None) };
+        let values = |row: &rusqlite::Row<'_>| {
+            Ok(Vec::from_iter(owned_values(row).into_iter().map(|value| encoded(&vec![value]))))
+        };
+        lookup.query_row(params_from_iter(key.iter().map(sql_value)), values).optional()
+    };
+    let before = read(&mut lookups[BEFORE])?;
+    if side == AFTER && before.is_some() || before == read(&mut lookups[AFTER])? {
+        return Ok(None);
+    }
+    let mut rows = lookups.iter_mut().map(read).collect::<Result<Vec<_>, _>>()?;
+    if let Some((before, after)) = before.zip(rows[AFTER].clone()) {
+        for unchanged in (0..before.len()).filter(|n| before[*n] == after[*n]) {
+            rows.iter_mut().flatten().for_each(|row| row[unchanged].clear());
+        }
+    }
+    Ok(classify(&rows))
+}
+
+fn declared_key(layout: &Layout) -> Vec<String> {
+    layout.columns.iter().filter(|column| column.is_in_key).map(|column| quote_identifier(&column.name)).collect()
+}

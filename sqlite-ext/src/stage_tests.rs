@@ -1,0 +1,276 @@
+//! Tests each stage of a merge or an undo with a table of cases, and all of them with random edits.
+
+use maniac_merge::{Conflict, MergeError, Merged, Repair};
+use maniac_system_sqlite::rows;
+use rusqlite::Connection;
+use tempfile::TempDir;
+
+use crate::tests::{open, options};
+
+const ORDERS: &str = "PRAGMA foreign_keys = ON; CREATE TABLE t(id INTEGER PRIMARY KEY, name UNIQUE, qty INT NOT NULL);
+    CREATE TABLE c(item PRIMARY KEY, t INT REFERENCES t ON DELETE CASCADE);
+    INSERT INTO t VALUES (1, 'a', 10), (2, 'b', 20); INSERT INTO c VALUES ('nut', 2)";
+const T: &str = "SELECT * FROM t ORDER BY 1";
+const OWNERS: &str = "SELECT item, name FROM c LEFT JOIN t ON c.t = t.id ORDER BY 1";
+
+/// Two scripts, a query, and for each value of `on_conflict` its rows or `!` and part of the refusal.
+type Case<'c> = (&'c str, &'c str, &'c str, &'c [(&'c str, &'c str)]);
+
+/// Runs the cases as merges of our and their script, or as undos of a mistake before later writes.
+/// Each dry run has the same conflicts, while another connection holds the write lock.
+fn check(is_undo: bool, setup: &str, cases: &[Case<'_>]) {
+    let mut failures = Vec::new();
+    for (first, second, query, outcomes) in cases {
+        for (words, expected) in *outcomes {
+            let folder = TempDir::new().unwrap();
+            let (db, main) =
+                open(&folder, "s", "main", &format!("{ORDERS}; {setup}; SELECT maniac_branch_create('b')"));
+            let start = main.head().unwrap().version();
+            db.execute_batch(first).expect(first);
+            let range = format!("{start}..{}", main.head().unwrap().version());
+            open(&folder, "s", if is_undo { "main" } else { "b" }, &format!("PRAGMA foreign_keys = ON; {second}"));
+            let run = |words: &str| match is_undo {
+                true => Repair::parse(&main, &serde_json::json!({"revert": range, "on_conflict": words}).to_string())?
+                    .apply_to_branch(&db, &main),
+                false => maniac_merge::merge(&db, &main, "b", &options(words)),
+            };
+            let (head, writer) = (main.head().unwrap().version(), open(&folder, "s", "main", "").0);
+            writer.execute_batch("BEGIN IMMEDIATE").unwrap();
+            let previewed = describe(run(&format!("{words}, dry run")));
+            drop(writer);
+            assert_eq!(main.head().unwrap().version(), head);
+            let result = describe(run(words));
+            assert_eq!(previewed, result, "{first}; {second}; {words}");
+            let found = result.map(|_| rows(&db, query));
+            let is_expected = match (&found, expected.strip_prefix('!')) {
+                (Err(refusal), Some(part)) => refusal.contains(part) && main.head().unwrap().version() == head,
+                _ => found.as_deref() == Ok(expected),
+            };
+            failures.extend((!is_expected).then(|| format!("{first}; {second}; {words}: {found:?}, not {expected}")));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+fn describe(merged: Result<Merged, MergeError>) -> Result<String, String> {
+    let applied = merged.map_err(|error| error.to_string())?.applied;
+    let text = format!("{} rows, {:?}", applied.rows, applied.conflicts);
+    if applied.rolled_back { Err(text) } else { Ok(text) }
+}
+
+#[test]
+#[rustfmt::skip]
+fn diff_finds_later_writes_by_column() {
+    let (both, replace) = ("UPDATE t SET name = id, qty = qty - 1", "DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (2, 'x', 0)");
+    check(true, "", &[
+        ("DELETE FROM t WHERE id = 1", "INSERT INTO t VALUES (NULL, 'c', 0)", T, &[("abort", "1,a,10 2,b,20 3,c,0")]),
+        ("DROP TABLE c", "UPDATE t SET qty = 0", OWNERS, &[("abort", "nut,b")]),
+        (both, "UPDATE t SET qty = 25 WHERE id = 2", T, &[
+            ("abort", "!t.qty=sum"), ("ours", "1,a,10 2,b,25"), ("theirs", "1,a,10 2,b,20"), ("t.qty=ours", "1,a,10 2,b,25"),
+            ("t.qty=max", "1,a,10 2,b,25"), ("t.qty=min", "1,a,10 2,b,20"), ("theirs, t.qty=sum", "1,a,10 2,b,26"),
+            ("t.typo=sum", "!has no column typo"),
+        ]),
+        (both, "UPDATE t SET qty = 20 WHERE id = 2", T, &[("abort", "!t.qty changed again")]),
+        (both, "UPDATE t SET qty = qty + 2; SELECT maniac_merge_rule('t.qty', 'sum')", T, &[("abort", "1,a,12 2,b,22")]),
+        (both, "UPDATE t SET name = char(96 + id), qty = qty + 1", T, &[("ours, t.qty=sum", "!made such changes already")]),
+        ("UPDATE t SET qty = 0", "UPDATE t SET name = id, qty = 1", T, &[("theirs", "1,1,10 2,2,20"), ("ours", "!restore nothing")]),
+        (both, replace, T, &[("theirs", "!its key was used again"), ("ours", "1,a,10 2,x,0")]),
+        ("DELETE FROM c", replace, OWNERS, &[("theirs", "!its parent's id"), ("ours", "!restore nothing")]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn match_pairs_columns_by_name_or_by_recorded_renames() {
+    let rebuild = |columns: &str| format!("BEGIN; CREATE TABLE n(id INTEGER PRIMARY KEY, {columns}); INSERT INTO n SELECT * FROM u;
+        DROP TABLE u; ALTER TABLE n RENAME TO u; COMMIT");
+    let setup = "CREATE TABLE u(id INTEGER PRIMARY KEY, x, y); INSERT INTO u VALUES (1, 'p', 'q'), (2, 'r', 's')";
+    let (edit, rename, query) = ("UPDATE u SET y = 'new' WHERE id = 2", "ALTER TABLE u RENAME y TO z", "SELECT * FROM u");
+    check(false, setup, &[
+        (edit, rename, query, &[("abort", "1,p,q 2,r,new")]),
+        (edit, &rebuild("x, z"), query, &[("abort", "!if it was renamed")]),
+        (edit, &rebuild("y, x"), query, &[("theirs", "!do not prove")]),
+    ]);
+    check(true, setup, &[
+        (rename, "INSERT INTO u(x, z) VALUES ('x', 'z')", query, &[("abort", "1,p,q 2,r,s 3,x,z")]),
+        ("ALTER TABLE u RENAME TO v", "DELETE FROM v WHERE id = 1", query, &[("abort", "2,r,s")]),
+        (&rebuild("y, x"), "INSERT INTO u(x, y) VALUES ('x', 'y')", query, &[("abort", "1,p,q 2,r,s 3,x,y")]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn match_takes_from_an_upgrade_only_what_one_side_has_edited() {
+    let case = |ours: &str, theirs: &str, upgrade: &str, query: &str, outcomes: &[(&str, &str)]| {
+        let [ours, theirs] = [ours, theirs].map(|edit| format!("{edit}; BEGIN; {upgrade}; PRAGMA user_version = 2; COMMIT"));
+        check(false, "", &[(&ours, &theirs, query, outcomes)]);
+    };
+    let (add, name) = ("UPDATE t SET qty = qty + 1 WHERE id = 1", "UPDATE t SET name = 'x' WHERE id = 1");
+    let (convert, derive) = ("UPDATE t SET qty = qty * 100", "ALTER TABLE t ADD d; UPDATE t SET d = name || qty");
+    case(add, name, convert, T, &[("abort", "1,x,1100 2,b,2000")]);
+    case(add, add, convert, T, &[("t.qty=sum", "!different results"), ("ours, t.qty=sum", "1,a,1100 2,b,2000")]);
+    case(add, add, "ALTER TABLE t ADD d DEFAULT 0", T, &[("t.qty=sum", "1,a,12,0 2,b,20,0")]);
+    case(add, "DELETE FROM t WHERE id = 2", derive, T, &[("abort", "1,a,11,a11")]);
+    case(add, name, derive, T, &[("abort", "!different results"), ("theirs", "1,x,11,x10 2,b,20,b20")]);
+    case(add, "DELETE FROM t WHERE id = 1", convert, T, &[("abort", "!different results"), ("theirs", "2,b,2000")]);
+    case(add, "", "ALTER TABLE t ADD d; UPDATE t SET d = random()", "SELECT qty FROM t", &[("abort", "!t.d=theirs"), ("t.d=theirs", "11 20")]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn schema_needs_a_value_for_each_required_column() {
+    let require = "BEGIN; CREATE TABLE n(item PRIMARY KEY, t, size TEXT NOT NULL); INSERT INTO n SELECT *, 'S' FROM c;
+        DROP TABLE c; ALTER TABLE n RENAME TO c; COMMIT";
+    check(true, "", &[
+        ("ALTER TABLE t DROP qty", "INSERT INTO t(name) VALUES ('c')", T, &[
+            ("theirs", "!t.qty=default 0"), ("t.qty=default -1", "1,a,10 2,b,20 3,c,-1"),
+        ]),
+        ("DELETE FROM c", require, "SELECT * FROM c", &[("ours", "!c.size=default ''"), ("c.size=default 'M,(L'", "nut,2,M,(L")]),
+        ("CREATE INDEX i ON t(qty); UPDATE t SET qty = 0", "INSERT INTO t VALUES (3, 'c', 3)", T, &[("abort", "1,a,10 2,b,20 3,c,3")]),
+        ("UPDATE t SET name = id", "UPDATE t SET qty = qty * 100; PRAGMA user_version = 2", T, &[("abort", "!later migration")]),
+        ("ALTER TABLE t ADD d", "UPDATE t SET d = 1", T, &[("abort", "!written by a later version, dropped by the undo")]),
+    ]);
+}
+
+fn sale(name: &str, item: &str) -> String {
+    format!("INSERT INTO t VALUES (NULL, '{name}', 1); INSERT INTO c VALUES ('{item}', last_insert_rowid())")
+}
+
+#[test]
+#[rustfmt::skip]
+fn rows_with_reused_ids_keep_their_children_and_their_index_entries() {
+    let (delete, later) = ("DELETE FROM t WHERE id = 2", &sale("c", "saw"));
+    check(true, "", &[
+        (delete, later, OWNERS, &[("abort", "!t=renumber"), ("renumber", "nut,b saw,c"), ("ours", "!restore nothing"), ("theirs", "nut,b")]),
+    ]);
+    let (close_gap, ids) = ("DELETE FROM t WHERE id = 1; DELETE FROM c; UPDATE t SET id = 1", "SELECT * FROM p");
+    check(true, "CREATE TABLE p(id INTEGER PRIMARY KEY, v); INSERT INTO p(v) VALUES ('a'), ('b'); CREATE TABLE k AS SELECT v FROM p", &[
+        ("DELETE FROM p", "INSERT INTO p(v) VALUES ('c'), ('d'), ('a')", ids, &[
+            ("renumber", "!made such changes"), ("renumber, force", "1,c 2,d 3,a 4,a 5,b"),
+        ]),
+        ("DELETE FROM k", "INSERT INTO k VALUES ('c'), ('a'), ('b')", "", &[("ours", "!made such changes")]),
+        ("DROP TABLE p", "CREATE TABLE p(id INTEGER PRIMARY KEY, v); INSERT INTO p(v) VALUES ('c')", ids, &[("renumber", "1,c 2,b 3,a")]),
+        (close_gap, "INSERT INTO c VALUES ('saw', 1)", "", &[("ours", "!has moved to another id")]),
+    ]);
+    check(true, "CREATE TABLE note(t_id); INSERT INTO note VALUES (2)", &[
+        (delete, later, "SELECT * FROM note", &[("renumber", "!note.t_id=references t"), ("renumber, note.t_id=references t", "3")]),
+        ("DELETE FROM note", &format!("{delete}; {later}"), "", &[("abort", "!its parent's id in t")]),
+    ]);
+    for (module, entry, query) in [
+        ("fts5(name)", "i(rowid, name) SELECT id, name", "SELECT t.name, t.name = i.name FROM i LEFT JOIN t ON id = i.rowid ORDER BY 1"),
+        ("rtree(id, qty, high)", "i SELECT id, qty, qty", "SELECT name, t.qty = high FROM i LEFT JOIN t USING (id) ORDER BY 1"),
+    ] {
+        let refill = format!("DELETE FROM i; INSERT INTO {entry} FROM t");
+        let create = format!("CREATE VIRTUAL TABLE i USING {module}; {refill}");
+        check(true, &create, &[(&format!("{delete}; {refill}"), &format!("{later}; {refill}"), query, &[
+            ("renumber", "!t=indexed by i"), ("renumber, t=indexed by i", "a,1 b,1 c,1"),
+        ])]);
+        let add = format!("INSERT INTO {} FROM t WHERE id = new.id;", entry.replace("SELECT id", "SELECT new.id"));
+        let remove = "DELETE FROM i WHERE rowid = old.id;";
+        let triggers = [("insert", &add), ("delete", &remove.into()), ("update", &format!("{remove}{add}"))]
+            .map(|(event, body)| format!("; CREATE TRIGGER on_{event} AFTER {event} ON t BEGIN {body} END"));
+        check(true, &(create + &triggers.concat()), &[
+            (delete, later, query, &[("renumber", "a,1 b,1 c,1")]),
+            ("UPDATE c SET t = NULL; UPDATE t SET name = id, qty = 0", "UPDATE c SET t = 1", query, &[("ours", "a,1 b,1")]),
+            ("INSERT INTO t VALUES (3, 'c', 1), (4, 'd', 1)", "UPDATE t SET name = 'e' WHERE id = 3", query, &[("ours", "a,1 b,1 e,1")]),
+        ]);
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn check_unites_rows_only_by_a_rule() {
+    check(false, "", &[(&sale("c", "bolt"), &sale("c", "saw"), OWNERS, &[
+        ("renumber", "!UNIQUE constraint failed: t.name"), ("renumber, ours", "bolt,c nut,b"), ("renumber, theirs", "nut,b saw,c"),
+        ("renumber, t=identified by (name)", "bolt,c nut,b saw,c"),
+    ])]);
+    let by_name = |id: u8| format!("INSERT INTO t VALUES ({id}, 'c', 0); INSERT INTO d VALUES ({id}, 'c')");
+    check(false, "CREATE TABLE d(id PRIMARY KEY, name REFERENCES t(name))", &[
+        (&by_name(3), &by_name(4), "SELECT id FROM d", &[("ours", "3"), ("theirs", "4")]),
+    ]);
+    check(true, "", &[
+        ("DELETE FROM t", &sale("b", "saw"), OWNERS, &[
+            ("renumber", "!UNIQUE"), ("renumber, ours", "saw,b"), ("renumber, ours, t=identified by (name)", "nut,b saw,b"),
+        ]),
+        (&sale("c", "bolt"), "INSERT INTO c VALUES ('saw', 3)", OWNERS, &[
+            ("abort", "!refer to no row"), ("ours", "nut,b saw,c"), ("theirs", "nut,b"),
+        ]),
+    ]);
+}
+
+/// Every written value is distinct, and each child has the label of its parent.
+#[test]
+fn each_edit_is_in_the_result_or_in_the_conflicts() {
+    let number = |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let (first, mut listed) = (number("MANIAC_SEED", 1).wrapping_mul(1000), 0);
+    for seed in first..first + number("MANIAC_CASES", 60) {
+        listed += random_merge(seed);
+    }
+    assert!(listed > 0, "no edit has lost");
+}
+
+/// Returns the number of edits that are only in the conflicts.
+fn random_merge(seed: u64) -> usize {
+    let mut draws = 0;
+    let mut below = |count: u64| {
+        draws += 1;
+        maniac_base::checksum(format!("{seed} {draws}").as_bytes()) % 999_983 % count
+    };
+    let setup = format!(
+        "CREATE TABLE p(id INTEGER PRIMARY KEY, label, number UNIQUE, x, y);
+         CREATE TABLE c(id INTEGER PRIMARY KEY, label, p REFERENCES p ON DELETE {}, owner, x, y);
+         INSERT INTO p(label) VALUES ('<p1>'), ('<p2>'), ('<p3>');
+         INSERT INTO c(label, p, owner) SELECT '<c' || id || '>', id, trim(label, '<>') FROM p; SELECT maniac_branch_create('b')",
+["CASCADE", "SET NULL", "NO ACTION"][below(3) as usize]);
+    let folder = TempDir::new().unwrap();
+    let ((db, main), (other, _)) = (open(&folder, "s", "main", &setup), open(&folder, "s", "b", ""));
+    let values = |db: &Connection| rows(db, "SELECT label, x, y FROM p UNION ALL SELECT label, x, y FROM c");
+    let (base, upgrades, mut script) = (values(&db), below(2) == 0, String::new());
+    for (side, db) in [&db, &other].into_iter().enumerate() {
+        let upgrade_at = below(8);
+        for step in 0..8 {
+            let (new, table, id) = (format!("'<{side}v{step}>'"), ["p", "c"][below(2) as usize], 1 + below(4));
+            let sql = match below(6) {
+                _ if upgrades && step == upgrade_at => {
+                    "BEGIN; UPDATE p SET x = x || '!'; PRAGMA user_version = 1; COMMIT".into()
+                }
+                0 => format!("INSERT INTO p(label, number) VALUES ({new}, {})", below(3)),
+                1 => {
+                    format!("INSERT INTO c(label, p, owner) SELECT {new}, id, trim(label, '<>') FROM p WHERE id = {id}")
+                }
+                2 => format!("DELETE FROM {table} WHERE id = {id}"),
+                _ => format!("UPDATE {table} SET {} = {new} WHERE id = {id}", ["x", "y"][below(2) as usize]),
+            };
+            script.extend(
+                db.execute_batch(&format!("PRAGMA foreign_keys = ON; {sql}")).map(|()| format!("{side}: {sql}\n")),
+            );
+        }
+    }
+    let (sides, words) =
+        ([values(&db), values(&other)], ["ours", "theirs", "ours, renumber", "theirs, renumber"][below(4) as usize]);
+    let applied = maniac_merge::merge(&db, &main, "b", &options(words)).unwrap().applied;
+    let (result, conflicts) = (values(&db), format!("{:?}", applied.conflicts));
+    let context = format!("seed {seed}, {words}\n{script}{result}\n{conflicts}");
+    assert!(!applied.rolled_back, "{context}");
+    assert_eq!(
+        rows(&db, "SELECT c.label FROM c JOIN p ON c.p = p.id WHERE owner <> trim(p.label, '<>')"),
+        "",
+        "{context}"
+    );
+    let marks = |text: &str| {
+        Vec::from_iter(text.split_inclusive('>').filter_map(|part| Some(part[part.find('<')?..].to_owned())))
+    };
+    for deleted in
+        marks(&base).iter().filter(|mark| result.contains(*mark) && !sides.iter().all(|side| side.contains(*mark)))
+    {
+        let (table, id) =
+            (&deleted[1..2], rows(&db, &format!("SELECT id FROM {} WHERE label = '{deleted}'", &deleted[1..2])));
+        let is_listed = |conflict: &Conflict| conflict.table == table && conflict.key == format!(r#"{{"id":{id}}}"#);
+        assert!(applied.conflicts.iter().any(is_listed) || conflicts.contains(deleted), "{deleted} is back: {context}");
+    }
+    let lost = Vec::from_iter(
+        marks(&sides.concat()).into_iter().filter(|mark| !base.contains(mark) && !result.contains(mark)),
+    );
+    assert!(lost.iter().all(|mark| conflicts.contains(mark)), "{lost:?}: {context}");
+    lost.len()
+}
