@@ -66,12 +66,16 @@ pub fn check_program(program: &Path) -> Result {
 }
 
 impl Application {
-    pub fn start(words: &[OsString]) -> Result<Application> {
+    /// Starts a command without the `hidden` variables of the environment.
+    pub fn start(words: &[OsString], hidden: &[&str]) -> Result<Application> {
         let (sender, signals) = mpsc::channel();
         // After the application's end, signals are ignored so that the last upload completes.
         signals::handle(&SIGNALS, move |number| sender.send(number).unwrap_or_default())?;
         signals::check()?;
         let mut command = Command::new(&words[0]);
+        for name in hidden {
+            command.env_remove(name);
+        }
         // Only the foreground process group may read from a terminal.
         if !io::stdin().is_terminal() {
             command.process_group(0);
@@ -125,10 +129,8 @@ pub fn run_as_init() -> Result<Option<u8>> {
     if process::id() != 1 {
         return Ok(None);
     }
-    // Without /proc, the name that has started this process must do.
-    let program = env::current_exe().ok().map(OsString::from).or_else(|| env::args_os().next());
-    let words: Vec<_> = program.into_iter().chain(env::args_os().skip(1)).collect();
-    let command = Application::start(&words)?;
+    let words: Vec<_> = [own_program()].into_iter().chain(env::args_os().skip(1)).collect();
+    let command = Application::start(&words, &[])?;
     loop {
         match wait(WaitOptions::NOHANG).map_err(io::Error::from)? {
             Some((id, status)) if id == Pid::from_child(&command.child) => {
@@ -138,6 +140,20 @@ pub fn run_as_init() -> Result<Option<u8>> {
             None => command.forward_signal(),
         }
     }
+}
+
+/// Prepares a child that runs this program, gets no signals from a terminal, and is killed if the
+/// thread that starts it ends.
+pub fn own_command() -> Command {
+    let mut command = Command::new(own_program());
+    end_with_parent(command.process_group(0));
+    command
+}
+
+/// An upgrade may have replaced the file. Without /proc, the name that has started it must do.
+fn own_program() -> OsString {
+    let found = env::current_exe().into_iter().chain(["/proc/self/exe".into()]).find(|path| path.exists());
+    found.map(OsString::from).or_else(|| env::args_os().next()).unwrap_or_default()
 }
 
 /// Returns the code that a shell would.

@@ -123,6 +123,9 @@ pub enum Command {
     /// Check all files of a store for corruption
     #[command(after_help = examples(&["fsck shop.maniac"]))]
     Fsck(Store),
+    /// Check a store on behalf of a service
+    #[command(hide = true)]
+    Inspect(Store),
     /// Delete the files or objects that the retention no longer needs
     #[command(after_help = examples(&["gc shop.maniac --dry-run", "gc shop.maniac --remote"]))]
     Gc(Gc),
@@ -176,6 +179,10 @@ pub struct Follow {
     /// First switch the file to WAL mode, which it remembers
     #[arg(long)]
     pub enable_wal: bool,
+    /// Check the store, and rebuild a corrupt or lost one even if the file may be stale. Rows that
+    /// only the bucket has then remain only in its history
+    #[arg(long, requires = "remote")]
+    pub rebuild_store: bool,
     /// Record the file's current state, and exit
     #[arg(long)]
     pub once: bool,
@@ -197,6 +204,17 @@ pub struct Run {
     /// Ask the running instance to stop its application, instead of waiting for its end
     #[arg(long)]
     pub handover: bool,
+    /// Start with the existing file and store if the bucket does not answer. If another instance
+    /// has taken over, the application reads stale rows, and its commits are set aside
+    #[arg(long, conflicts_with = "handover")]
+    pub start_offline: bool,
+    /// Check the store, and rebuild a corrupt or lost one even if the file may be stale. Rows that
+    /// only the bucket has then remain only in its history
+    #[arg(long)]
+    pub rebuild_store: bool,
+    /// Run as the child process that opens the stores
+    #[arg(long, hide = true)]
+    pub worker: bool,
     /// The application and its arguments
     #[arg(last = true, required = true)]
     pub command: Vec<OsString>,
@@ -254,13 +272,13 @@ pub struct Sql {
 
 #[derive(clap::Args)]
 pub struct Query {
-    /// A store, or a plain SQLite file, which gets a store if it has none
+    /// A store, the URL of a bucket or a cluster, or a plain SQLite file, which gets a store
     pub store: PathBuf,
     /// The query [default: standard input]
     pub sql: Option<String>,
-    /// The branch
-    #[arg(short, long, default_value = "main")]
-    pub branch: String,
+    /// The branch [default: main]
+    #[arg(short, long)]
+    pub branch: Option<String>,
     /// Use this mirror of `maniac serve`
     #[arg(long, value_name = "NAME", conflicts_with = "branch")]
     pub mirror: Option<String>,
@@ -270,6 +288,9 @@ pub struct Query {
     /// Print the result as CSV
     #[arg(long)]
     pub csv: bool,
+    /// Write the result to standard output as Parquet
+    #[arg(long)]
+    pub parquet: bool,
 }
 
 #[derive(clap::Args)]
@@ -398,10 +419,6 @@ pub struct Merge {
     pub into: Option<String>,
     #[command(flatten)]
     pub policy: Policy,
-    /// Keep both rows if both branches inserted one id. The row of the receiving branch gets a new
-    /// id
-    #[arg(long)]
-    pub renumber: bool,
     #[command(flatten)]
     pub repair: Repair,
 }
@@ -409,22 +426,29 @@ pub struct Merge {
 /// The options of `merge` and `revert`.
 #[derive(clap::Args)]
 pub struct Repair {
-    /// Only report what would happen. With --apply, make the changes and roll them back
+    /// Only report what would happen
     #[arg(long)]
     pub dry_run: bool,
     /// Change the followed file, in one transaction. Its application may be running
     #[arg(long)]
     pub apply: bool,
     /// Confirm that the application is stopped or takes POSIX locks, as SQLite does by default.
-    /// --apply needs this if the file is not in WAL mode, or is locked exclusively
+    /// --apply needs this if the file is not in WAL mode, is locked exclusively, or is on FUSE or a
+    /// network file system
     #[arg(long, requires = "apply")]
     pub assume_locks: bool,
     /// Print the statements instead of running them
     #[arg(long, conflicts_with = "apply")]
     pub sql: bool,
-    /// Change this column by its difference, and keep its later changes. The option can be repeated
-    #[arg(long = "counter", value_name = "TABLE.COLUMN")]
-    pub counters: Vec<String>,
+    /// Keep both rows that have one id. The new id goes to the restored row, to the row that is
+    /// merged into a followed file, or else to the row of the receiving branch
+    #[arg(long)]
+    pub renumber: bool,
+    #[command(flatten)]
+    pub renames: Renames,
+    /// Repair even if that seems to have been done before, or if rows have exchanged their ids
+    #[arg(long)]
+    pub force: bool,
     /// Accept rows that violate a foreign key, as an application does that does not enforce them
     #[arg(long)]
     pub ignore_foreign_keys: bool,
@@ -433,17 +457,39 @@ pub struct Repair {
     pub load: Vec<PathBuf>,
 }
 
-#[derive(clap::Args)]
+#[derive(Clone, PartialEq, clap::Args)]
 pub struct Policy {
     /// What to do with a value that both sides have changed
-    #[arg(long, default_value = "abort", value_parser = ["abort", "ours", "theirs"])]
+    #[arg(long, default_value = "abort", value_parser = ["abort", "ours", "theirs"], overrides_with = "on_conflict")]
     pub on_conflict: String,
+    /// Follow a merge rule in this call, such as notes.views=sum. The option can be repeated
+    #[arg(long = "rule", value_name = "TARGET=RULE", value_parser = assignment)]
+    pub rules: Vec<(String, String)>,
+}
+
+#[derive(clap::Args)]
+pub struct Renames {
+    /// Name a rename that a rebuild hides, such as users.city=town. The option can be repeated
+    #[arg(long, value_name = "OLD=NEW", value_parser = assignment)]
+    rename: Vec<(String, String)>,
+}
+
+impl Renames {
+    pub fn to_json(&self) -> serde_json::Value {
+        self.rename.iter().cloned().collect()
+    }
+}
+
+fn assignment(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("it has no equals sign")
 }
 
 impl Policy {
     /// Returns the `on_conflict` argument of an SQL function, with the words whose flags are set.
     pub fn with(&self, flags: &[(bool, &str)]) -> String {
-        flags.iter().filter(|(is_set, _)| *is_set).fold(self.on_conflict.clone(), |text, (_, word)| text + ", " + word)
+        let text =
+            self.rules.iter().fold(self.on_conflict.clone(), |text, (target, rule)| format!("{text}, {target}={rule}"));
+        flags.iter().filter(|(is_set, _)| *is_set).fold(text, |text, (_, word)| text + ", " + word)
     }
 }
 
@@ -524,6 +570,8 @@ pub struct Pull {
     /// Merge a different schema as a branch merge does, instead of asking for an upgrade
     #[arg(long)]
     pub merge_schemas: bool,
+    #[command(flatten)]
+    pub renames: Renames,
     /// Fetch, but only report what the merge would do
     #[arg(long)]
     pub dry_run: bool,
@@ -627,7 +675,7 @@ pub enum Cluster {
         #[arg(long, value_name = "ADDRESS")]
         join: Option<String>,
     },
-    /// Add a node that has started. STORE must be the leader's
+    /// Add a node that has started. STORE is that of any member
     Add {
         #[command(flatten)]
         member: Member,
@@ -636,11 +684,11 @@ pub enum Cluster {
         #[arg(long)]
         learner: bool,
     },
-    /// Remove a node. STORE must be the leader's
+    /// Remove a node. STORE is that of any member
     Remove(Member),
-    /// Make a learner a voter. STORE must be the leader's
+    /// Make a learner a voter. STORE is that of any member
     Promote(Member),
-    /// Make another voter the leader. STORE must be the leader's
+    /// Make another voter the leader. STORE is that of any member
     TransferLeader(Member),
     /// Write the whole log of a stopped node to a standalone store, after its cluster is lost
     Recover { store: PathBuf, target: PathBuf },

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::args::{Cluster, Member, Node};
 use crate::config::Config;
-use crate::context::{Context, utf8};
+use crate::context::{Context, Session, utf8};
 use crate::failure::{Failure, FailureKind, Result};
 use crate::serve;
 use crate::service::Service;
@@ -39,7 +39,11 @@ pub fn run(context: &Context, command: Cluster) -> Result {
         Cluster::Promote(member) => change(&member, "SELECT maniac_cluster_promote(?)", "is a voter"),
         Cluster::TransferLeader(member) => change(&member, "SELECT maniac_cluster_transfer_leader(?)", "is the leader"),
         Cluster::Recover { store, target } => {
-            let version = context.write(&store, None)?.value("SELECT maniac_cluster_recover(?)", [utf8(&target)?])?;
+            let (database, session) = (context.locate(&store)?, Session::without_store(context)?);
+            // Only this call reports why a store cannot be opened.
+            let _open = database.branch("main")?;
+            let version =
+                session.value("SELECT maniac_cluster_recover(?, ?)", [utf8(&target)?, &database.uri(None, None)])?;
             context.output.done(&format!("{} has version {version}.", target.display()), &json!({"version": version}))
         }
     }

@@ -55,9 +55,13 @@ impl Config {
     }
 
     pub fn read(path: &Path) -> Result<Config> {
+        Config::parse(path, &fs::read_to_string(path).map_err(at_path(path))?)
+    }
+
+    /// Parses the text that the file at `path` has, or had.
+    pub fn parse(path: &Path, text: &str) -> Result<Config> {
         let invalid = |reason: String| Failure::new(Kind::Input, format!("{}: {reason}", path.display()));
-        let text = fs::read_to_string(path).map_err(at_path(path))?;
-        let mut config: Config = toml::from_str(&text).map_err(|error| {
+        let mut config: Config = toml::from_str(text).map_err(|error| {
             // The error's own text quotes the line, which may have a password.
             let line = text.bytes().take(error.span().unwrap_or_default().start).filter(|byte| *byte == b'\n').count();
             invalid(format!("line {}: {}", line + 1, error.message()))
@@ -103,13 +107,16 @@ impl Config {
         Ok(())
     }
 
-    /// Checks the URLs and options of the buckets, without a request. At the start, a mistake in them
+    /// Checks the settings of buckets and nodes, without a request. At the start, a mistake in them
     /// fails only its own database.
-    pub fn check_buckets(&self, context: &Context) -> Result {
+    pub fn check_settings(&self, context: &Context) -> Result {
         let session = Session::without_store(context)?;
         for service in self.database.iter().filter(|service| service.remote.is_some()) {
             let options = options_text(service.remote_options.as_ref());
             session.value("SELECT maniac_remote_check(?, ?)", (&service.remote, options))?;
+        }
+        for node in self.database.iter().filter_map(|service| options_text(service.cluster.as_ref())) {
+            session.value("SELECT maniac_cluster_check(?)", [node])?;
         }
         Ok(())
     }
@@ -141,6 +148,13 @@ fn resolve_database(
     }
     for (_, pem) in service.cluster.iter_mut().flatten().filter(|(name, _)| name.starts_with("tls_")) {
         *pem = pem.as_str().map_or(pem.clone(), |relative| directory.join(relative).to_string_lossy().into());
+    }
+    if let Some(node) =
+        service.cluster.as_mut().filter(|node| node.contains_key("members") && !node.contains_key("name"))
+    {
+        let name = std::env::var("MANIAC_NODE")
+            .map_err(|_| "needs this member's `name` in `cluster`, or in the variable MANIAC_NODE")?;
+        node.insert("name".into(), name.into());
     }
     let is_retention = |text: &str| text.parse::<u64>().is_ok() || duration::parse(text).is_some();
     let is_size = |text: &str| text.eq_ignore_ascii_case("default") || size::parse(text).is_ok();

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use maniac_base::Kind;
+use maniac_base::{Kind, SourceName, scheme_of};
 use maniac_disk::Disk;
 use maniac_disk::os::{Os, access_for_copy};
 use serde_json::Value;
@@ -19,7 +19,7 @@ use crate::signals;
 use crate::stop::Stop;
 
 /// The columns of Maniac's tables that contain JSON.
-const JSON_COLUMNS: [&str; 5] = ["tables", "key", "old", "new", "current"];
+const JSON_COLUMNS: [&str; 6] = ["tables", "rules", "key", "old", "new", "current"];
 
 /// The options that all subcommands share.
 #[derive(Clone)]
@@ -29,7 +29,11 @@ pub struct Context {
 }
 
 pub fn is_url(text: &str) -> bool {
-    text.contains("://")
+    scheme_of(text).is_some()
+}
+
+pub fn source_name(path: &Path) -> Result<SourceName<'_>> {
+    SourceName::parse(utf8(path)?).map_err(|reason| Failure::new(Kind::Input, reason))
 }
 
 /// Returns the file that a dangling link will name once it is created, and any other path unchanged.
@@ -67,7 +71,7 @@ impl Context {
                 let message = format!("{shown} has no store beside it: create one with `maniac follow {shown}`");
                 Err(Failure::new(Kind::NotFound, message))
             }
-            None if path.exists() || is_url(utf8(path)?) => Ok(self.database(path)),
+            None if path.exists() || source_name(path)?.kind.is_remote() => Ok(self.database(path)),
             None => Err(Failure::new(Kind::NotFound, format!("there is no store or file {shown}"))),
         }
     }
@@ -101,7 +105,7 @@ impl Context {
         Session::new(self.locate_current(path)?.branch(branch.unwrap_or("main"))?).with_schema()
     }
 
-    /// Opens a branch. It is read-only at an earlier version, and in a bucket.
+    /// Opens a branch. It is read-only at an earlier version, and at a URL.
     pub fn open(&self, path: &Path, Selection { branch, at }: &Selection) -> Result<Session> {
         let database = self.locate_current(path)?;
         Ok(Session::new(match at.is_some() || is_url(utf8(path)?) {
@@ -187,7 +191,14 @@ impl Session {
         );
         let reason = is_of_store
             .then(|| self.connection.query_row("SELECT maniac_last_error()", [], |row| row.get::<_, String>(0)));
-        let reason = reason.and_then(|reason| Failure::from_label(&reason.ok()?));
+        let reason = reason.and_then(|reason| match reason {
+            // SQLite reads the schema for any SELECT, so the reason is out of reach too.
+            Err(error) if error.sqlite_error_code() == Some(SystemIoFailure) => Some(Failure::new(
+                Kind::Unavailable,
+                format!("{error} in the schema. If this is a moved or copied node, start it, or run `maniac cluster recover`"),
+            )),
+            reason => Failure::from_label(&reason.ok()?),
+        });
         signals::check().err().or(reason).unwrap_or_else(|| error.into())
     }
 

@@ -24,6 +24,10 @@ pub fn run(context: &Context, args: &Erase) -> Result {
     for path in mirror::discard_kept(store, !args.yes)? {
         remaining.push(item("mirror", &path, "stop the process that uses it, and delete it"));
     }
+    let kept = format!("{}.corrupt-*", glob::Pattern::escape(&store.canonicalize()?.to_string_lossy()));
+    remaining.extend(
+        glob::glob(&kept).into_iter().flatten().flatten().map(|path| item("corrupt store", &path, "delete it")),
+    );
     if args.yes {
         let files = session.records("SELECT file FROM maniac_follower", [])?;
         for target in files.iter().map(|row| PathBuf::from(text(&row["file"]))).chain([store.to_owned()]) {

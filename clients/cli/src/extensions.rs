@@ -1,9 +1,11 @@
 //! Loads the extensions that a schema needs, and keeps queries off the indexes of missing ones.
 
+use std::ffi::{c_char, c_int};
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 use maniac_base::Kind;
-use sqlite_maniac::rusqlite::{self, Connection, LoadExtensionGuard, Statement};
+use sqlite_maniac::rusqlite::{self, Connection, LoadExtensionGuard, Statement, ffi};
 
 use crate::failure::{Failure, Result};
 
@@ -20,6 +22,28 @@ pub fn load(db: &Connection, libraries: &[PathBuf]) -> Result {
         let loaded = unsafe { LoadExtensionGuard::new(db).and_then(|_guard| db.load_extension(path, None::<&str>)) };
         loaded.map_err(|error| Failure::new(Kind::Input, format!("cannot load {}: {error}", library.display())))
     })
+}
+
+/// Also loads the libraries into each later connection, such as the private ones of a preview.
+#[allow(unsafe_code)]
+pub fn load_everywhere(db: &Connection, libraries: &[PathBuf]) -> Result {
+    static LIBRARIES: OnceLock<Vec<PathBuf>> = OnceLock::new();
+    unsafe extern "C" fn on_open(
+        db: *mut ffi::sqlite3,
+        _: *mut *mut c_char,
+        _: *const ffi::sqlite3_api_routines,
+    ) -> c_int {
+        // SAFETY: SQLite passes an open connection, which this wrapper does not close.
+        let db = unsafe { Connection::from_handle(db) };
+        let is_loaded = db.is_ok_and(|db| load(&db, LIBRARIES.get().map_or(&[], Vec::as_slice)).is_ok());
+        if is_loaded { ffi::SQLITE_OK } else { ffi::SQLITE_ERROR }
+    }
+    load(db, libraries)?;
+    if !libraries.is_empty() && LIBRARIES.set(libraries.to_vec()).is_ok() {
+        // SAFETY: the callback opens no connection, and registers no other callback.
+        unsafe { rusqlite::auto_extension::register_auto_extension(on_open) }?;
+    }
+    Ok(())
 }
 
 /// An index whose entries this SQLite cannot compute. Its writer may keep them elsewhere, as libSQL

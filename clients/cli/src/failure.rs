@@ -5,13 +5,15 @@ use std::io;
 use std::process::ExitCode;
 
 use maniac_base::{CODES, Kind};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sqlite_maniac::rusqlite::{self, ErrorCode};
 
 pub const INTERRUPTED: u8 = 130;
 
 /// A kind of `docs/errors.md`, or one of the command's own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(from = "String", into = "String")]
 pub enum FailureKind {
     Shared(Kind),
     Conflict,
@@ -33,11 +35,6 @@ impl FailureKind {
         }
     }
 
-    /// Returns the kind of a failed query, which the monitor has recorded by its name.
-    pub fn from_name(name: &str) -> FailureKind {
-        CODES.iter().find(|codes| codes.name == name).map_or(Self::Sql, |codes| codes.kind.into())
-    }
-
     pub fn exit_code(self) -> u8 {
         match self {
             // The reader, such as `head`, has all that it wants.
@@ -52,13 +49,27 @@ impl FailureKind {
     }
 }
 
+/// Parses the name by which the monitor or another process has recorded a kind.
+impl From<String> for FailureKind {
+    fn from(name: String) -> FailureKind {
+        let mut kinds = CODES.iter().map(|codes| codes.kind.into()).chain([Self::Conflict, Self::Problem, Self::Usage]);
+        kinds.find(|kind| kind.name() == name).unwrap_or(Self::Sql)
+    }
+}
+
+impl From<FailureKind> for String {
+    fn from(kind: FailureKind) -> String {
+        kind.name().to_owned()
+    }
+}
+
 impl From<Kind> for FailureKind {
     fn from(kind: Kind) -> FailureKind {
         FailureKind::Shared(kind)
     }
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct Failure {
     pub kind: FailureKind,
     pub message: String,

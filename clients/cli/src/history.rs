@@ -6,13 +6,13 @@ use sqlite_maniac::rusqlite::fallible_iterator::FallibleIterator;
 use sqlite_maniac::rusqlite::{Batch, Statement};
 
 use crate::args::{Branch, Selection, Sql, Tag};
-use crate::context::{Context, Session};
+use crate::context::{Context, Session, source_name};
 use crate::extensions::{self, IndexGuard};
 use crate::failure::{Failure, Result};
 
 pub fn sql(context: &Context, args: Sql) -> Result {
     let script = args.sql.map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
-    let session = match args.create && !args.store.exists() {
+    let session = match args.create && !args.store.exists() && !source_name(&args.store)?.kind.is_remote() {
         true => Session::new(context.database(&args.store).create()?),
         false => context.open(&args.store, &args.selection)?,
     }
@@ -48,7 +48,9 @@ fn routed<'s>(session: &'s Session, statement: Statement<'s>) -> Result<Statemen
 }
 
 pub fn branch(context: &Context, args: &Branch) -> Result {
-    let session = context.open(&args.store, &Selection::default())?;
+    // While two branches exchange their names, there may be no `main`.
+    let branch = args.rename.as_ref().and(args.name.clone());
+    let session = context.open(&args.store, &Selection { branch, at: None })?;
     let Some(name) = &args.name else {
         let sql = "SELECT name, parent, fork_version, head_version, created_at FROM maniac_branches";
         return session.print(context.output, sql, []);

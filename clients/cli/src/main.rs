@@ -1,11 +1,14 @@
 //! The `maniac` command. Each subcommand calls the SQL functions of the SQLite extension.
 
+mod advice;
 mod application;
 mod args;
 mod bucket_note;
 mod cluster;
 mod config;
+mod conflicts;
 mod context;
+mod database_service;
 mod diff;
 mod diff_view;
 mod erase;
@@ -14,6 +17,7 @@ mod failure;
 mod file_pattern;
 mod history;
 mod journal_mode;
+mod link;
 mod log;
 mod maintenance;
 mod merge;
@@ -23,6 +27,7 @@ mod monitoring;
 mod output;
 mod ownership;
 mod publish;
+mod rebuild;
 mod repair;
 mod restore;
 mod run;
@@ -112,6 +117,7 @@ fn run(context: &Context, command: Command) -> Result<ExitCode> {
         Command::Publish(args) => publish::run(context, &args),
         Command::Status(args) => maintenance::status(context, &args),
         Command::Fsck(args) => maintenance::fsck(context, &args),
+        Command::Inspect(args) => rebuild::inspect(context, &args.store),
         Command::Verify(args) => verify::run(context, &args),
         Command::Gc(args) => maintenance::gc(context, &args),
         Command::Erase(args) => erase::run(context, &args),

@@ -7,10 +7,11 @@ use serde_json::json;
 
 use crate::args::{Gc, Store};
 use crate::bucket_note;
-use crate::context::{Context, Session, is_url, utf8};
+use crate::context::{Context, Session, source_name, utf8};
 use crate::failure::{Failure, FailureKind, Result};
-use crate::monitoring::SessionTables;
+use crate::monitoring::{SessionTables, is_node};
 use crate::output::text;
+use crate::rebuild::RebuildReport;
 use crate::signals;
 
 /// Reads the tables that describe a store. Fails only if the store itself cannot be read.
@@ -18,9 +19,7 @@ pub fn describe(session: &Session, directory: &Path) -> Result<StoreStatus> {
     let status = StoreStatus::read(&SessionTables { session, directory });
     signals::check()?;
     match &status.failure {
-        Some(failure) if status.store.is_null() => {
-            Err(Failure::new(FailureKind::from_name(&failure.kind), &failure.message))
-        }
+        Some(failure) if status.store.is_null() => Err(Failure::new(failure.kind.clone(), &failure.message)),
         _ => Ok(status),
     }
 }
@@ -34,14 +33,15 @@ pub fn status(context: &Context, args: &Store) -> Result {
     let database = context.locate(&args.store)?;
     let described = describe(&Session::new(database.read(None, None)?), database.path())?;
     let is_encrypted = Path::new(described.store["path"].as_str().unwrap_or_default()).join("KEY").exists();
-    let status = json!({"store": described.store, "follower": described.follower, "remote": described.remote, "encrypted": is_encrypted});
+    let rebuilt = RebuildReport::read(database.path());
+    let status = json!({"store": described.store, "follower": described.follower, "remote": described.remote, "cluster": described.cluster, "encrypted": is_encrypted, "rebuilt": rebuilt});
     let field = |table: &str, column: &str| text(&status[table][column]);
     let megabytes = |columns: &[&str]| {
         let bytes: f64 = columns.iter().filter_map(|column| status["store"][column].as_f64()).sum();
         format!("{:.1} MB", bytes / 1e6)
     };
     let (oldest, since) = (field("store", "oldest_version"), field("store", "oldest_time"));
-    let has_bucket = is_url(utf8(&args.store)?) || !status["remote"].is_null();
+    let has_bucket = source_name(&args.store)?.kind == maniac_base::SourceKind::Bucket || !status["remote"].is_null();
     let older = if has_bucket && status["store"]["oldest_version"] != 0 {
         " locally, and older retained versions are read from the bucket"
     } else {
@@ -69,6 +69,18 @@ pub fn status(context: &Context, args: &Store) -> Result {
         let [url, version, lag] = ["url", "version", "lag_versions"].map(|column| field("remote", column));
         lines.push(format!("Bucket:     {url} has version {version}, {lag} behind"));
     }
+    lines.extend(rebuilt.map(|report| format!("Rebuilt:    {report}")));
+    if let Some(node) = described.local_node() {
+        lines.push(format!(
+            "Cluster:    node {} of {} members, {}",
+            node["node"],
+            described.cluster.len(),
+            text(&node["role"])
+        ));
+    }
+    let warnings = ["follower", "remote"].into_iter().filter_map(|table| status[table]["warning"].as_str());
+    lines.extend(warnings.map(|warning| format!("Warning:    {warning}")));
+    lines.extend(described.unreachable_nodes().map(|problem| format!("Warning:    {problem}")));
     context.output.done(&lines.join("\n"), &status)?;
     if status["follower"].is_null() && described.failure.is_none() && args.store.is_file() {
         let file = args.store.display();
@@ -90,7 +102,11 @@ pub fn fsck(context: &Context, args: &Store) -> Result {
     let Some(first) = issues.first() else { return context.output.done("No corruption was found.", &json!([])) };
     let columns: Vec<String> = first.keys().cloned().collect();
     context.output.rows(&columns, issues.iter().map(|issue| Ok(issue.values().cloned().collect())))?;
-    Err(Failure::new(FailureKind::Problem, "the store is corrupt: try SELECT maniac_rebuild(), or restore a backup"))
+    let advice = match is_node(database.path()) {
+        true => "if the other nodes are healthy, stop this one, delete its store, and let it join again",
+        false => "try SELECT maniac_rebuild(), or restore a backup",
+    };
+    Err(Failure::new(FailureKind::Problem, format!("the store is corrupt: {advice}")))
 }
 
 pub fn gc(context: &Context, args: &Gc) -> Result {

@@ -1,45 +1,84 @@
 //! The subcommands `merge`, `revert` and `reset`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::args::{Merge, Repair, Reset, Revert};
+use crate::args::{Merge, Policy, Repair, Reset, Revert};
+use crate::conflicts::{Conflicts, list_conflicts};
 use crate::context::{Context, Session};
 use crate::failure::{Failure, FailureKind, Result};
-use crate::{extensions, repair};
+use crate::{advice, diff_view, extensions, repair};
 
 /// The end of the extension's message about a version that needs confirmation.
 const CONFIRMATION: &str = "add 'several' to on_conflict";
-const CONFLICT_ADVICE: &str = "nothing changed, because of these conflicts. Name a counter with --counter TABLE.COLUMN, \
-     keep the later rows with --on-conflict ours, or overwrite them with --on-conflict theirs";
+/// The JSON summary has all new ids.
+const MAX_LISTED_IDS: usize = 100;
+const REFUSAL: &str = "nothing changed, because of these conflicts";
+
+/// Opens the branch to change. The store of a followed file stands for the file beside it.
+fn open(context: &Context, store: &Path, branch: Option<&str>, flags: &Repair) -> Result<(Session, PathBuf)> {
+    let (mut session, mut path, beside) = (context.write(store, branch)?, store.to_owned(), store.with_extension(""));
+    let is_namesake = |file: String| Path::new(&file).file_name() == beside.file_name();
+    if store.is_dir() && beside.is_file() && repair::followed_file(&session)?.is_some_and(is_namesake) {
+        (session, path) = (context.write(&beside, branch)?, beside);
+    }
+    extensions::load_everywhere(session.connection(), &flags.load)?;
+    Ok((session, path))
+}
 
 pub fn merge(context: &Context, args: &Merge) -> Result {
-    let (session, flags) = (context.write(&args.store, args.into.as_deref())?, &args.repair);
-    let options = args.policy.with(&[(args.renumber, "renumber"), (flags.dry_run, "dry run")]);
-    let done = format!("Merged {}", args.source);
-    if repair::followed_file(&session)?.is_some() {
-        let request = json!({"merge": args.source, "on_conflict": options});
-        return run_repair(context, &session, &args.store, flags, request, &done);
-    } else if flags.sql || !flags.counters.is_empty() {
-        return Err(Failure::new(FailureKind::Usage, "a merge takes --sql and --counter only into a followed file"));
-    }
-    extensions::load(session.connection(), &flags.load)?;
-    if flags.ignore_foreign_keys {
+    let (flags, done) = (&args.repair, &format!("Merged {}", args.source));
+    let (session, store) = &open(context, &args.store, args.into.as_deref(), flags)?;
+    if repair::followed_file(session)?.is_some() {
+        let request = json!({"merge": args.source});
+        return RepairCommand { context, session, store, flags, request, is_confirmed: false }.run(&args.policy, done);
+    } else if flags.sql {
+        return Err(Failure::new(FailureKind::Usage, "a merge takes --sql only into a followed file"));
+    } else if flags.ignore_foreign_keys {
         session.connection().pragma_update(None, "foreign_keys", false)?;
     }
-    let outcome = session.json("SELECT maniac_merge(?, ?)", [&args.source, &options]);
-    report(context, &session, &done, flags.dry_run, outcome)
+    run(context, session, done, &args.policy, flags.dry_run, &|policy, is_dry_run| {
+        let options = policy.with(&[(flags.renumber, "renumber"), (is_dry_run, "dry run")]);
+        session.json("SELECT maniac_merge(?, ?, ?)", [&args.source, &options, &flags.renames.to_json().to_string()])
+    })
+}
+
+/// Runs a merge of branches or a pull, and prints its summary or its conflicts. The second argument
+/// of `merge` is true for a dry run.
+pub fn run(
+    context: &Context,
+    session: &Session,
+    done: &str,
+    policy: &Policy,
+    is_dry_run: bool,
+    merge: &dyn Fn(&Policy, bool) -> Result<Value>,
+) -> Result {
+    let summary = merge(policy, is_dry_run).or_else(|failure| {
+        refuse(context, session, failure, &|| {
+            advice::print(session, policy, false, &|policy| merge(policy, true).map(drop))
+        })
+    })?;
+    let done = format!("{}{done}", if is_dry_run { "Dry run, nothing changed. " } else { "" });
+    report(context, session, &done, &summary)
+}
+
+fn refuse<T>(context: &Context, session: &Session, failure: Failure, advise: &dyn Fn() -> Result) -> Result<T> {
+    list_conflicts(context, session, failure, REFUSAL).or_else(|failure| {
+        if matches!(failure.kind, FailureKind::Conflict) && !context.output.json {
+            advise()?;
+        }
+        Err(failure)
+    })
 }
 
 pub fn revert(context: &Context, args: &Revert) -> Result {
-    let (session, flags) = (context.write(&args.store, args.branch.as_deref())?, &args.repair);
-    let is_preview = !flags.sql && (flags.dry_run || !flags.apply && repair::followed_file(&session)?.is_some());
+    let (flags, done) = (&args.repair, &format!("Reverted {}", args.version));
+    let (session, store) = &open(context, &args.store, args.branch.as_deref(), flags)?;
+    let is_preview = !flags.sql && (flags.dry_run || !flags.apply && repair::followed_file(session)?.is_some());
     let run = |is_confirmed| {
-        let options = args.policy.with(&[(flags.dry_run, "dry run"), (is_confirmed, "several")]);
-        let request =
-            json!({"revert": args.version, "table": args.rows.table, "key": args.rows.key, "on_conflict": options});
-        run_repair(context, &session, &args.store, flags, request, &format!("Reverted {}", args.version))
+        let request = json!({"revert": args.version, "table": args.rows.table, "key": args.rows.key});
+        RepairCommand { context, session, store, flags, request, is_confirmed }.run(&args.policy, done)
     };
     match run(args.yes) {
         Err(failure) if failure.message.ends_with(CONFIRMATION) => {
@@ -57,61 +96,70 @@ pub fn revert(context: &Context, args: &Revert) -> Result {
     }
 }
 
-/// Changes a branch at once, and a followed file only with `--apply`.
-fn run_repair(
-    context: &Context,
-    session: &Session,
-    store: &Path,
-    flags: &Repair,
-    mut request: Value,
-    done: &str,
-) -> Result {
-    request["counters"] = json!(flags.counters);
-    request["foreign_keys"] = json!(!flags.ignore_foreign_keys);
-    let apply = |session: &Session| session.json("SELECT maniac_repair(?)", [request.to_string()]);
-    if flags.sql {
-        // The output may be piped to a client, which must not get the conflicting rows' text.
-        return repair::print_sql(context, session, &request).map_err(|failure| {
-            match session.value("SELECT 1 FROM maniac_conflicts WHERE resolution = 'aborted'", []) {
-                Ok(_) => Failure::new(FailureKind::Conflict, "there are conflicts: omit --sql to list them"),
-                Err(_) => failure,
-            }
-        });
+/// A revert, or a merge into a followed file.
+struct RepairCommand<'c> {
+    context: &'c Context,
+    session: &'c Session,
+    store: &'c Path,
+    flags: &'c Repair,
+    /// The fields that select the changes.
+    request: Value,
+    is_confirmed: bool,
+}
+
+impl RepairCommand<'_> {
+    fn request(&self, policy: &Policy) -> String {
+        let (mut request, flags) = (self.request.clone(), self.flags);
+        request["on_conflict"] =
+            policy.with(&[(flags.renumber, "renumber"), (self.is_confirmed, "several"), (flags.force, "force")]).into();
+        (request["renames"], request["foreign_keys"]) = (flags.renames.to_json(), json!(!flags.ignore_foreign_keys));
+        request.to_string()
     }
-    let Some(file) = repair::followed_file(session)? else {
-        extensions::load(session.connection(), &flags.load)?;
-        return report(context, session, done, flags.dry_run, apply(session));
-    };
-    if !flags.apply {
-        repair::print_diff(context, session, &request).or_else(|failure| match failure.kind {
-            FailureKind::BrokenPipe => Err(failure),
-            _ => list_conflicts(context, session, failure, CONFLICT_ADVICE),
-        })?;
-        if !context.output.json {
-            eprintln!("Nothing has changed. Add --apply to make these changes in {file}.");
-            if !repair::has_posix_locks(session, &file)? {
-                eprintln!("If the application is stopped or uses SQLite's default locks, also add --assume-locks.");
+
+    /// Changes a branch at once, and a followed file only with `--apply`.
+    fn run(&self, policy: &Policy, done: &str) -> Result {
+        let RepairCommand { context, session, store, flags, .. } = *self;
+        let (request, file) = (self.request(policy), repair::followed_file(session)?);
+        if flags.sql {
+            return repair::print_sql(context, session, &request);
+        } else if !flags.dry_run && (flags.apply || file.is_none()) {
+            let client = file.as_ref().map(|_| repair::open_file(context, session, store, flags)).transpose()?;
+            let client = client.as_ref().unwrap_or(session);
+            let summary = client
+                .json("SELECT maniac_repair(?)", [request])
+                .or_else(|failure| self.refuse(client, policy, failure))?;
+            return report(context, client, done, &summary);
+        }
+        diff_view::print(context.output, session, "SELECT * FROM maniac_repair_diff(?)", [request])
+            .or_else(|failure| self.refuse(session, policy, failure))?;
+        print_resolved(context, session)?;
+        match file.filter(|_| !flags.dry_run) {
+            _ if context.output.json => {}
+            None => eprintln!("Dry run, nothing changed."),
+            Some(file) => {
+                eprintln!("Nothing has changed. Add --apply to make these changes in {file}.");
+                if let Some(risk) = repair::lock_risk(session, &file)? {
+                    eprintln!("{risk}.");
+                }
             }
         }
-        return Ok(());
+        Ok(())
     }
-    let client = repair::open_file(context, session, store, flags)?;
-    let summary = apply(&client).or_else(|mut failure| {
-        if ["is not loaded", "no such", "unknown function"].iter().any(|text| failure.message.contains(text))
-            && !failure.message.contains("no such table")
-        {
+
+    /// Fails, after printing the conflicts of `client` and the options that resolve them.
+    fn refuse<T>(&self, client: &Session, policy: &Policy, mut failure: Failure) -> Result<T> {
+        let causes = ["is not loaded", "no such collation", "no such function", "no such module", "unknown function"];
+        if causes.iter().any(|text| failure.message.contains(text)) {
             failure.message +=
                 ". Give the extension with --load, or run the output of --sql in the application's SQLite";
         }
-        list_conflicts(context, &client, failure, CONFLICT_ADVICE)
-    })?;
-    let prefix = if flags.dry_run { "Dry run, nothing changed. " } else { "" };
-    let resolved = if summary["conflicts"] == 0 {
-        String::new()
-    } else {
-        format!(", {} conflicts resolved", summary["conflicts"])
-    };
-    context.output.done(&format!("{prefix}{done} in {file}: {} rows{resolved}.", summary["rows"]), &summary)
+        let preview = |policy: &Policy| {
+            self.session.records("SELECT 1 FROM maniac_repair_diff(?) LIMIT 1", [self.request(policy)]).map(drop)
+        };
+        refuse(self.context, client, failure, &|| {
+            advice::print(self.session, policy, !self.request["revert"].is_null(), &preview)
+        })
+    }
 }
 
 pub fn reset(context: &Context, args: &Reset) -> Result {
@@ -120,41 +168,40 @@ pub fn reset(context: &Context, args: &Reset) -> Result {
     context.output.done(&format!("Reset to {}: version {version}.", args.version), &json!({"version": version}))
 }
 
-/// Prints the summary of a merge, or its conflicts.
-pub fn report(context: &Context, session: &Session, done: &str, is_dry_run: bool, outcome: Result<Value>) -> Result {
-    let summary = outcome.or_else(|failure| {
-        // The message names only the policies that would succeed.
-        let advice = failure.message.replace("on_conflict ", "--on-conflict ");
-        list_conflicts(context, session, failure, &advice)
-    })?;
+/// Prints what has lost to a policy or a rule. As JSON, it goes to standard error.
+fn print_resolved(context: &Context, session: &Session) -> Result {
+    let conflicts = Conflicts::read(session)?;
+    if !context.output.json {
+        return conflicts
+            .print(Some("These conflicts are resolved, and the losing values are missing from the result:"), true);
+    }
+    conflicts.0.iter().for_each(|conflict| eprintln!("{}", json!({"resolved": conflict})));
+    Ok(())
+}
+
+/// Prints the summary of a merge, and the conflicts that it has resolved.
+fn report(context: &Context, session: &Session, done: &str, summary: &Value) -> Result {
     let [version, rows, conflicts] = ["version", "rows", "conflicts"].map(|name| &summary[name]);
-    let mut text = match rows {
-        Value::Null => format!("{done}: version {version}, fast-forward."),
+    let mut text = match (summary["file"].as_str(), rows) {
+        (Some(file), _) => format!("{done} in {file}: {rows} rows, {conflicts} conflicts resolved."),
+        (_, Value::Null) => format!("{done}: version {version}, fast-forward."),
         _ => format!("{done}: version {version}, {rows} rows, {conflicts} conflicts resolved."),
     };
-    for (field, whose) in [("renumbered", ""), ("renumbered_source", "the source's ")] {
+    for (field, whose) in [("renumbered", ""), ("renumbered_source", "their ")] {
         for (table, ids) in summary[field].as_object().into_iter().flatten() {
-            ids.as_object()
-                .into_iter()
-                .flatten()
-                .for_each(|(old, new)| text += &format!("\n{table}: {whose}id {old} is now {new}."));
+            match ids.as_object().filter(|ids| ids.len() <= MAX_LISTED_IDS) {
+                Some(ids) => {
+                    ids.iter().for_each(|(old, new)| text += &format!("\n{table}: {whose}id {old} is now {new}."))
+                }
+                None => {
+                    text += &format!("\n{table}: {} rows have new ids.", ids.as_object().map_or(0, |ids| ids.len()))
+                }
+            }
         }
     }
     for key in summary["unchecked"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         text += &format!("\nThe foreign key {key} is invalid, and was not checked.");
     }
-    context.output.done(&if is_dry_run { format!("Dry run, nothing changed. {text}") } else { text }, &summary)
-}
-
-/// Prints the conflicts that have caused a failure, if any, and fails.
-pub fn list_conflicts<T>(context: &Context, session: &Session, failure: Failure, advice: &str) -> Result<T> {
-    if session.records("SELECT 1 FROM maniac_conflicts LIMIT 1", [])?.is_empty() {
-        return Err(failure);
-    }
-    session.print(
-        context.output,
-        "SELECT table_name, kind, key, old, new, current, reason FROM maniac_conflicts",
-        [],
-    )?;
-    Err(Failure::new(FailureKind::Conflict, advice))
+    context.output.done(&text, summary)?;
+    print_resolved(context, session)
 }

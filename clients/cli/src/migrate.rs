@@ -5,9 +5,9 @@ use std::path::Path;
 use serde_json::json;
 
 use crate::args::Migrate;
+use crate::conflicts::list_conflicts;
 use crate::context::Context;
 use crate::failure::{Result, at_path};
-use crate::merge::list_conflicts;
 
 pub fn run(context: &Context, args: &Migrate) -> Result {
     let session = context.write(&args.store, args.branch.as_deref())?;

@@ -42,6 +42,12 @@ impl DashboardConfig {
     }
 }
 
+/// Returns true if a store belongs to a cluster or waits for one, whether or not its node runs.
+pub fn is_node(directory: &Path) -> bool {
+    let has = |name| directory.join(name).exists();
+    has("JOINING") || has("RAFT") && has("NODE")
+}
+
 /// The system tables as an open connection sees them.
 pub struct SessionTables<'a> {
     pub session: &'a Session,
@@ -51,6 +57,10 @@ pub struct SessionTables<'a> {
 impl StoreReader for SessionTables<'_> {
     fn location(&self) -> String {
         location(self.directory)
+    }
+
+    fn is_node(&self) -> bool {
+        is_node(self.directory)
     }
 
     fn rows(&self, query: &Query<'_>) -> Rows {
@@ -129,6 +139,9 @@ impl StoreReader for RequestReader {
 pub fn location(directory: &Path) -> String {
     // The result also names a service, so it must not change if the working directory is deleted.
     static START: LazyLock<PathBuf> = LazyLock::new(|| std::env::current_dir().unwrap_or_default());
+    if let Some(url) = directory.to_str().filter(|text| crate::context::is_url(text)) {
+        return url.to_owned();
+    }
     std::path::absolute(START.join(directory)).as_deref().unwrap_or(directory).display().to_string()
 }
 

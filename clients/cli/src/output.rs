@@ -61,22 +61,6 @@ impl Output {
     }
 }
 
-/// Prints a header and rows as CSV. As in PostgreSQL, NULL is empty, and an empty text is quoted.
-pub fn print_csv(columns: &[String], rows: impl Iterator<Item = Result<Vec<Value>>>) -> Result {
-    let field = |value| match value {
-        Value::String(text) if text.is_empty() || text.contains([',', '"', '\r', '\n']) => {
-            format!("\"{}\"", text.replace('"', "\"\""))
-        }
-        Value::String(text) => text,
-        other => text(&other),
-    };
-    let mut out = BufWriter::new(stdout().lock());
-    for row in [Ok(columns.iter().cloned().map(Value::from).collect())].into_iter().chain(rows) {
-        writeln!(out, "{}", row?.into_iter().map(field).collect::<Vec<_>>().join(","))?;
-    }
-    Ok(out.flush()?)
-}
-
 /// Returns a row as an object. A repeated column name gets the column's position as a suffix.
 pub fn object(columns: &[String], row: Vec<Value>) -> JsonObject {
     let mut object = JsonObject::new();

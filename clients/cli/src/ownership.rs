@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::context::{Context, Session, utf8};
 use crate::failure::{Failure, Result};
+use crate::link::{PARENT, ToParent};
 use crate::service_log::log;
 use crate::signals;
 use crate::stop::Stop;
@@ -18,7 +19,7 @@ use crate::stop::Stop;
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of `maniac_remote_lease`.
-#[derive(Deserialize, PartialEq)]
+#[derive(Deserialize, PartialEq, Serialize)]
 #[serde(tag = "state", rename_all = "lowercase")]
 pub enum Lease {
     Released,
@@ -50,16 +51,16 @@ fn parse<T: DeserializeOwned>(value: Value) -> Result<T> {
     serde_json::from_value(value).map_err(|error| Failure::new(Kind::Internal, error))
 }
 
-/// Uploads the objects that the store's bucket has lost, and describes the outcome.
-pub fn repair_bucket(session: &Session) -> String {
-    match session.json("SELECT maniac_remote_verify()", []) {
-        Ok(result) if result["repaired"][0].is_null() => "the bucket's objects are intact".to_owned(),
-        Ok(result) => format!("the lost or corrupt objects {} were uploaded again", result["repaired"]),
-        Err(failure) => format!("the bucket cannot be repaired: {}", failure.message),
-    }
+/// Probes, lists and repairs the store's bucket. Describes the repair, if one was needed. Unless it
+/// `is_quick`, it downloads all objects.
+pub fn verify_bucket(session: &Session, is_quick: bool) -> Result<Option<String>> {
+    let sql = if is_quick { "SELECT maniac_remote_verify('quick')" } else { "SELECT maniac_remote_verify()" };
+    let repaired = &session.json(sql, [])?["repaired"];
+    Ok(repaired.get(0).map(|_| format!("the lost or corrupt objects {repaired} were uploaded again")))
 }
 
 /// A store's claim to a prefix. Dropping it releases the lease, so the store must be closed first.
+/// In a worker of `maniac run`, the parent holds the lease instead.
 pub struct Ownership {
     pub url: String,
     pub options: Option<String>,
@@ -76,11 +77,38 @@ impl Ownership {
 
     pub fn lease(&self, session: &Session, action: &str) -> Result<Lease> {
         let parameters = (&self.url, utf8(&self.store)?, action, &self.options);
+        if let Some(parent) = PARENT.get() {
+            let (url, options, store) = (self.url.clone(), self.options.clone(), self.store.clone());
+            return parent.call(ToParent::Lease { url, options, store, action: action.into() }, Duration::MAX);
+        }
         parse(session.json("SELECT maniac_remote_lease(?, ?, ?, ?)", parameters)?)
     }
 
+    /// Returns true if the last renewal has found no other holder.
+    pub fn holds_lease(&self) -> bool {
+        let lease = Session::without_store(&self.context).and_then(|session| self.lease(&session, "status"));
+        matches!(lease, Ok(Lease::Held | Lease::Requested { .. }))
+    }
+
+    /// Releases the lease, and logs a failure.
+    pub fn release(&self) {
+        if let Err(failure) = Stop::default().enter(|| self.lease(&Session::without_store(&self.context)?, "release")) {
+            log(&self.context, "error", &self.url, &format!("the lease stays until it expires: {}", failure.message));
+        }
+    }
+
+    /// Discards the last comparison, because the store has been replaced.
+    pub fn forget_comparison(&mut self) {
+        self.compared = None;
+    }
+
+    /// Compares the store with the prefix. The owner first repairs a root or index that prevents that.
     pub fn compare(&self, session: &Session) -> Result<Comparison> {
-        parse(session.value("SELECT maniac_remote_compare(?, ?)", (&self.url, &self.options))?)
+        let compare = || parse(session.value("SELECT maniac_remote_compare(?, ?)", (&self.url, &self.options))?);
+        match compare() {
+            Err(failure) if failure.is(Kind::Corrupt) => self.verify(session).and_then(|()| compare()),
+            comparison => comparison,
+        }
     }
 
     pub fn upload_aside(&self, session: &Session) -> Result<Aside> {
@@ -124,21 +152,20 @@ impl Ownership {
         let has_uploaded = session.value("SELECT max(version) > 0 FROM maniac_remote", [])? == 1;
         match self.claim(session) {
             Err(failure) if failure.is(Kind::Input) && self.compare(session)? != comparison => self.connect(session),
-            claimed => claimed.and_then(|()| if has_uploaded { self.check_objects(session) } else { Ok(()) }),
+            claimed => claimed.and_then(|()| if has_uploaded { self.verify(session) } else { Ok(()) }),
         }
     }
 
-    /// Lists the prefix, and repairs it if an object is missing. The status shows a lasting loss.
-    fn check_objects(&self, session: &Session) -> Result {
-        if session.value("SELECT maniac_gc_remote('dry run')", []).is_err_and(|failure| failure.is(Kind::Corrupt)) {
-            self.repair(session);
+    /// Verifies the bucket if the store uploads there, and logs the outcome. The status shows a
+    /// lasting loss.
+    fn verify(&self, session: &Session) -> Result {
+        if session.value("SELECT count(*) FROM maniac_remote WHERE url = rtrim(?, '/')", [&self.url])? == 1 {
+            let failed = |failure: Failure| Some(format!("the bucket's verification has failed: {}", failure.message));
+            if let Some(message) = verify_bucket(session, true).unwrap_or_else(failed) {
+                log(&self.context, "warning", &self.url, &message);
+            }
         }
         signals::check()
-    }
-
-    /// Uploads lost objects again, and logs the outcome.
-    pub fn repair(&self, session: &Session) {
-        log(&self.context, "error", &self.url, &repair_bucket(session));
     }
 
     /// Fails if the service has to connect again. `remote` is the row of `maniac_remote`.
@@ -151,6 +178,13 @@ impl Ownership {
         match (lease, remote["last_error"].as_str().filter(|error| error.contains("has taken over"))) {
             (Lease::Taken { by, .. }, _) => Err(self.loss(&by)),
             (_, Some(error)) => Err(Failure::new(Kind::Stale, error)),
+            // With corrupt settings, no upload starts, and so none reports an error.
+            _ if remote["last_error"].is_null() && remote["lag_versions"].as_u64() > Some(0) => {
+                match session.value("SELECT maniac_wait_remote(0, '0 seconds')", []) {
+                    Err(failure) if failure.is(Kind::Input) => Err(Failure::new(Kind::Unavailable, failure.message)),
+                    _ => Ok(()),
+                }
+            }
             _ => Ok(()),
         }
     }
@@ -209,8 +243,12 @@ impl Ownership {
             Comparison::Diverged => "has diverged from this store",
             _ => "does not accept uploads from this instance",
         };
+        let advice = match comparison {
+            Comparison::Unrelated => " (if a current file has only lost its store, see --rebuild-store)",
+            _ => "",
+        };
         let message = format!(
-            "{} {cause}, so the commits of {} were uploaded aside. Restore them from {}",
+            "{} {cause}{advice}, so the commits of {} were uploaded aside. Restore them from {}",
             self.url,
             self.store.display(),
             aside.url
@@ -221,8 +259,8 @@ impl Ownership {
 
 impl Drop for Ownership {
     fn drop(&mut self) {
-        if let Err(failure) = Stop::default().enter(|| self.lease(&Session::without_store(&self.context)?, "release")) {
-            log(&self.context, "error", &self.url, &format!("the lease stays until it expires: {}", failure.message));
+        if PARENT.get().is_none() {
+            self.release();
         }
     }
 }

@@ -5,13 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use maniac_base::Kind;
-use serde_json::Value;
+use maniac_disk::os::nonlocal_file_system;
 use sqlite_maniac::rusqlite::{Connection, OpenFlags};
 
 use crate::args::Repair;
+use crate::conflicts::Conflicts;
 use crate::context::{Context, Session};
-use crate::failure::{Failure, Result};
-use crate::{diff_view, extensions, signals};
+use crate::failure::{Failure, FailureKind, Result};
+use crate::signals;
 
 /// SQLite's own growing pauses would seldom find the lock of a busy application free.
 const BUSY_PAUSE: Duration = Duration::from_millis(1);
@@ -29,42 +30,62 @@ pub fn open_file(context: &Context, session: &Session, store: &Path, args: &Repa
     session.value("SELECT maniac_follow(?)", [followed_file(session)?.unwrap_or_default()])?;
     let path = session.value("SELECT maniac_writable_file()", [])?;
     let path = path.as_str().unwrap_or_default();
-    if !args.assume_locks && !has_posix_locks(session, path)? {
-        let message = format!(
-            "{path} was not changed. It is not in WAL mode, or is locked exclusively, so a writer may lack POSIX \
-             locks (nolock=1, unix-dotfile, unix-flock, sql.js), and a second writer would corrupt it. If the \
-             application is stopped or uses SQLite's default locks, add --assume-locks"
-        );
+    if !args.assume_locks
+        && let Some(risk) = lock_risk(session, path)?
+    {
+        let message = format!("{path} was not changed. {risk}");
         return Err(Failure::new(Kind::Input, message));
     }
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_URI;
     let mut db = Connection::open_with_flags_and_vfs(path, flags, c"unix")?;
     db.busy_handler(Some(|pauses| pauses < MAX_BUSY_PAUSES && signals::sleep(BUSY_PAUSE).is_ok()))?;
-    extensions::load(&db, &args.load)?;
+
     // This also reads the text encoding, which ATTACH needs.
     db.execute_batch("PRAGMA synchronous = FULL")?;
     db.execute("ATTACH ? AS maniac", [context.locate(store)?.uri(None, None) + "&mode=ro"])?;
     Ok(Session::of(db))
 }
 
-/// Returns true if the file's writers must take POSIX locks. SQLite's VFSes without them have no
-/// shared memory, so they use a rollback journal, or a WAL without an index file.
-pub fn has_posix_locks(session: &Session, path: &str) -> Result<bool> {
+/// Explains why this process may not see the locks of the file's writers, and when that is safe.
+pub fn lock_risk(session: &Session, path: &str) -> Result<Option<String>> {
     let exists = |suffix| Path::new(&format!("{path}{suffix}")).exists();
-    Ok(session.value("SELECT journal_mode FROM maniac_follower", [])? == "wal" && (exists("-shm") || !exists("-wal")))
+    if exists("")
+        && let Some(name) = nonlocal_file_system(Path::new(path))?
+    {
+        return Ok(Some(format!(
+            "The file is on {name}, which may hide the application's locks, so a second writer could corrupt it or \
+             delete its WAL. If the application is stopped, or uses SQLite's default locks on this same mount, add \
+             --assume-locks"
+        )));
+    }
+    // SQLite's VFSes without POSIX locks have no shared memory, so they use a rollback journal, or
+    // a WAL without an index file.
+    let is_wal = session.value("SELECT journal_mode FROM maniac_follower", [])? == "wal";
+    let risk = "The file is not in WAL mode, or is locked exclusively, so a writer may lack POSIX locks (nolock=1, \
+                unix-dotfile, unix-flock, sql.js), and a second writer would corrupt it. If the application is \
+                stopped or uses SQLite's default locks, add --assume-locks";
+    Ok((!is_wal || exists("-wal") && !exists("-shm")).then(|| risk.to_owned()))
 }
 
-pub fn print_diff(context: &Context, session: &Session, request: &Value) -> Result {
-    diff_view::print(context.output, session, "SELECT * FROM maniac_repair_diff(?)", [request.to_string()])
+/// The output may be piped to a client, so it never has the text of conflicting rows.
+pub fn print_sql(context: &Context, session: &Session, request: &str) -> Result {
+    let outcome = print_lines(context, session, request);
+    let Conflicts(conflicts) = Conflicts::read(session)?;
+    if conflicts.iter().any(|conflict| conflict["resolution"] == "aborted") {
+        return Err(Failure::new(FailureKind::Conflict, "there are conflicts: omit --sql to list them"));
+    } else if !conflicts.is_empty() && !context.output.json {
+        eprintln!("maniac: warning: the script resolves {} conflicts: omit --sql to list them", conflicts.len());
+    }
+    outcome
 }
 
-pub fn print_sql(context: &Context, session: &Session, request: &Value) -> Result {
+fn print_lines(context: &Context, session: &Session, request: &str) -> Result {
     const QUERY: &str = "SELECT sql FROM maniac_repair_sql(?)";
     if context.output.json {
-        return session.print(context.output, QUERY, [request.to_string()]);
+        return session.print(context.output, QUERY, [request]);
     }
     let mut out = BufWriter::new(stdout().lock());
-    for line in session.connection().prepare(QUERY)?.query_map([request.to_string()], |row| row.get::<_, String>(0))? {
+    for line in session.connection().prepare(QUERY)?.query_map([request], |row| row.get::<_, String>(0))? {
         writeln!(out, "{}", line.map_err(|error| session.explain(error))?)?;
     }
     Ok(out.flush()?)

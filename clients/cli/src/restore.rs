@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use sqlite_maniac::default_store;
 
 use crate::args::{Restore, Selection};
-use crate::context::{Context, Session, is_url, utf8};
+use crate::context::{Context, Session, source_name, utf8};
 use crate::failure::{Failure, Result, at_path};
 use crate::service_log::log;
 use crate::staging::{STORE, Staging};
@@ -29,7 +29,7 @@ pub fn run(context: &Context, args: &Restore) -> Result {
         return context.output.done(&format!("{target} exists, so nothing was restored."), &json!({"version": null}));
     }
     let is_store = args.target.extension().is_some_and(|extension| extension == "maniac");
-    let version = match (is_url(&args.source), is_store) {
+    let version = match (source_name(args.source.as_ref())?.kind == maniac_base::SourceKind::Bucket, is_store) {
         (true, true) => Source { context, args }.download(&args.target, args.at.as_deref())?,
         (true, false) => restore_file(context, args, &default_store(&args.target)?)?,
         (false, true) if args.at.is_some() => {
@@ -274,7 +274,7 @@ fn follower_state(context: &Context, store: &Path) -> Result<Option<String>> {
 }
 
 /// Makes a store follow the file that was exported from it, without comparing the two.
-fn assign(context: &Context, store: &Path, file: &Path) -> Result {
+pub fn assign(context: &Context, store: &Path, file: &Path) -> Result {
     let assign = || {
         let session = Session::new(context.database(store).branch("main")?);
         session.value("SELECT maniac_follow(?, 'replace later')", [utf8(file)?]).map(drop)

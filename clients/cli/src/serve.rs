@@ -14,11 +14,13 @@ use signal_hook::consts::SIGHUP;
 use crate::args::{Follow, Serve};
 use crate::config::Config;
 use crate::context::{Context, Session};
+use crate::database_service::{DatabaseService, run_once};
 use crate::failure::{Failure, Result};
 use crate::mirror::MirrorService;
 use crate::monitoring::{DashboardConfig, Observers, ServedStore, location, start_server};
 use crate::publish::PublishService;
-use crate::service::{DatabaseService, Service};
+use crate::rebuild::RebuildOptions;
+use crate::service::Service;
 use crate::service_log::{ProblemLog, log};
 use crate::signals;
 use crate::stop::Stop;
@@ -28,7 +30,7 @@ use crate::verify::Schedule;
 static RELOAD: AtomicBool = AtomicBool::new(false);
 
 pub fn follow(context: &Context, args: Follow) -> Result {
-    let Follow { file, store, replace, remote, options, retention, enable_wal, once } = args;
+    let Follow { file, store, replace, remote, options, retention, enable_wal, rebuild_store, once } = args;
     let service = Service {
         file: Some(file),
         store,
@@ -37,12 +39,13 @@ pub fn follow(context: &Context, args: Follow) -> Result {
         remote_options: options,
         replaces: replace,
         enables_wal: enable_wal,
+        rebuild: RebuildOptions { trusts_file: rebuild_store, checks_store: rebuild_store, is_owner: false },
         ..Service::default()
     };
     if !once {
         return run(context, Config::of(service));
     }
-    let version = service.run_once(context)?;
+    let version = run_once(&service, context)?;
     context
         .output
         .done(&format!("{} has version {version}.", service.directory()?.display()), &json!({"version": version}))
@@ -52,7 +55,7 @@ pub fn serve(context: &Context, args: &Serve) -> Result {
     signals::handle(&[SIGHUP], |_| request_reload())?;
     let config = Config::read(&args.config)?;
     if args.check {
-        config.check_buckets(context)?;
+        config.check_settings(context)?;
         let result = json!({"databases": config.database.len()});
         return context.output.done(&format!("{} is valid.", args.config.display()), &result);
     }
@@ -66,6 +69,11 @@ pub fn request_reload() {
 
 /// Serves until this thread's stop. Succeeds only if the last commits are recorded and uploaded.
 pub fn run(context: &Context, config: Config) -> Result {
+    run_observed(context, config, |_| Ok(()))
+}
+
+/// Like `run`, but first passes the observers of the services to `observe`.
+pub fn run_observed(context: &Context, config: Config, observe: impl FnOnce(Observers) -> Result) -> Result {
     // A signal must end the retries in order, even before any store is open.
     Stop::default().enter(|| Session::without_store(context))?;
     let limit = getrlimit(Resource::Nofile);
@@ -77,6 +85,7 @@ pub fn run(context: &Context, config: Config) -> Result {
     let (observers, matches) = (Observers::default(), list_matches(&config, &[]));
     let mut supervisor = Supervisor::new(context, observers.clone());
     supervisor.update(services(context, &config, &matches)?);
+    observe(observers.clone())?;
     let mut active = ActiveConfig { context, config, matches, observers, server: None };
     active.server = active.listen(active.config.dashboard.as_ref())?;
     supervisor.run(|| active.changes())
@@ -167,7 +176,7 @@ impl ActiveConfig<'_> {
 
     fn reload(&mut self, path: &Path) -> Result<Services> {
         let config = Config::read(path)?;
-        config.check_buckets(self.context).and_then(|()| config.check_keys())?;
+        config.check_settings(self.context).and_then(|()| config.check_keys())?;
         let matches = list_matches(&config, &[]);
         let services = services(self.context, &config, &matches)?;
         if config.dashboard != self.config.dashboard {

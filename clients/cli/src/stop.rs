@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use maniac_disk::threads;
 use sqlite_maniac::rusqlite::{Connection, InterruptHandle};
 
 /// An interrupt affects only a running statement, so it is repeated at this interval.
@@ -49,6 +50,19 @@ impl Stop {
         let result = work();
         CURRENT.set(outer);
         result
+    }
+
+    /// Runs `work` with a child of this token, which is requested after the timeout.
+    pub fn with_timeout<T>(&self, timeout: Duration, work: impl FnOnce() -> T) -> std::io::Result<T> {
+        let stop = self.child();
+        let timer = stop.clone();
+        threads::spawn("maniac-timeout", move || {
+            timer.sleep(timeout);
+            timer.request();
+        })?;
+        let result = stop.enter(work);
+        stop.request();
+        Ok(result)
     }
 
     pub fn request(&self) {

@@ -29,12 +29,11 @@ pub fn clone(context: &Context, args: CloneArgs) -> Result {
 
 pub fn pull(context: &Context, args: &Pull) -> Result {
     let session = open(context, &args.store)?;
-    let options = args.policy.with(&[
-        (args.renumber, "renumber"),
-        (args.merge_schemas, "merge schemas"),
-        (args.dry_run, "dry run"),
-    ]);
-    merge::report(context, &session, "Pulled", args.dry_run, session.json("SELECT maniac_pull(?)", [options]))
+    merge::run(context, &session, "Pulled", &args.policy, args.dry_run, &|policy, is_dry_run| {
+        let options =
+            policy.with(&[(args.renumber, "renumber"), (args.merge_schemas, "merge schemas"), (is_dry_run, "dry run")]);
+        session.json("SELECT maniac_pull(?, ?)", [options, args.renames.to_json().to_string()])
+    })
 }
 
 pub fn push(context: &Context, args: Push) -> Result {

@@ -1,9 +1,10 @@
 //! Prepares one database for the application of `maniac run`.
 //!
 //! ```text
-//!   check the key --> take the lease --> keep or restore the store --> fence --> write the file
+//!   probe --> check the key --> lease --> keep or replace the store --> fence --> write the file
 //! ```
 
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs, io};
@@ -16,20 +17,25 @@ use crate::args::Restore;
 use crate::context::{Context, Session, utf8};
 use crate::failure::{Failure, Result, at_path};
 use crate::ownership::{Comparison, Lease, Ownership, POLL_INTERVAL};
+use crate::rebuild::Rebuilder;
 use crate::restore::{rename, restore_and_follow, stage_store, sync_parent};
 use crate::service::Service;
 use crate::service_log::{ProblemLog, log};
 use crate::signals;
 use crate::staging::{STORE, Staging};
+use crate::stop::Stop;
 
 /// This interval adds to the downtime of a handover, and must be shorter than any renewal's.
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// A bucket that has not answered for this long has an outage.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Takeover {
     pub ownership: Ownership,
     context: Context,
     file: Option<PathBuf>,
+    rebuilder: Option<RefCell<Rebuilder>>,
 }
 
 impl Takeover {
@@ -41,52 +47,125 @@ impl Takeover {
             );
             return Err(Failure::new(Kind::Input, message));
         }
-        // A volume that is not mounted must not pass for an empty one.
-        let folder = service.remote.as_ref().and_then(|url| url.strip_prefix("file://"));
+        let context = Context { keyfile: service.keyfile.clone().or(context.keyfile.clone()), ..*context };
+        let file = service.file.clone().map(|file| file.canonicalize().unwrap_or(file));
+        let rebuilder = service.rebuilder(&context)?.map(RefCell::new);
+        Ok(service.ownership(&context)?.map(|ownership| Takeover { ownership, context, file, rebuilder }))
+    }
+
+    /// Waits for the bucket, and fails if it cannot accept uploads. Returns false instead of
+    /// waiting if the application `may_start_offline`, and this disk has its database.
+    pub fn probe(&self, session: &Session, may_start_offline: bool) -> Result<bool> {
+        self.check_mounts()?;
+        self.key_id(session)?;
+        let Ownership { url, options, .. } = &self.ownership;
+        let probe = |session: &Session| {
+            let result = session.json("SELECT maniac_remote_probe(?, ?)", (url, options))?;
+            // The probe makes no request to a folder.
+            match url.starts_with("file://").then(|| self.current_history(session)) {
+                Some(Err(failure)) if may_pass(&failure) => Err(failure),
+                _ => Ok(result),
+            }
+        };
+        let has_database = self.has_store() && self.file.is_some() == self.existing_file().is_some();
+        let risk =
+            "If another instance has taken over, the application reads stale rows, and its commits are set aside";
+        let result = match self.within(OUTAGE_TIMEOUT, probe) {
+            Err(failure) if may_pass(&failure) && has_database && may_start_offline => {
+                // Finding another process on the same store needs no request.
+                loop {
+                    match self.within(POLL_INTERVAL, |session| self.ownership.lease(session, "acquire")) {
+                        Ok(Lease::Shared) => signals::sleep(POLL_INTERVAL)?,
+                        Ok(Lease::Taken { .. }) => return self.probe(session, false),
+                        _ => break,
+                    }
+                }
+                self.log("warning", &format!("{}; starting without the bucket. {risk}", failure.message));
+                return Ok(false);
+            }
+            Err(failure) if may_pass(&failure) => {
+                if has_database {
+                    self.log(
+                        "error",
+                        &format!("{}. To start without the bucket, pass --start-offline. {risk}", failure.message),
+                    );
+                }
+                self.retry(|| probe(session))?
+            }
+            result => result?,
+        };
+        let warnings = result["warnings"].as_array().into_iter().flatten();
+        warnings.filter_map(Value::as_str).for_each(|warning| self.log("warning", warning));
+        Ok(true)
+    }
+
+    /// Makes a request, which fails with `Unavailable` after the timeout.
+    fn within<T>(&self, timeout: Duration, request: impl FnOnce(&Session) -> Result<T>) -> Result<T> {
+        let request = || request(&Session::without_store(&Context { keyfile: None, ..self.context })?);
+        match Stop::current().with_timeout(timeout, request)? {
+            Err(failure) if failure.is(Kind::Interrupted) => {
+                signals::check().and(Err(Failure::new(Kind::Unavailable, "the bucket does not answer")))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// A volume that is not mounted must not pass for an empty one.
+    fn check_mounts(&self) -> Result {
+        let folder = self.ownership.url.strip_prefix("file://");
         let folder = folder.map(|path| PathBuf::from(&*percent_decode_str(path).decode_utf8_lossy()));
-        for path in [&service.file, &service.store, &folder].into_iter().flatten().filter(|_| service.remote.is_some())
-        {
+        for path in self.file.iter().chain([&self.ownership.store]).chain(&folder) {
             let parent = Path::new(".").join(path).with_file_name("");
             if let Err(error) = parent.metadata() {
                 let message = format!("{}: {error}. Create or mount that directory", parent.display());
                 return Err(Failure::new(Kind::Input, message));
             }
         }
-        let context = Context { keyfile: service.keyfile.clone().or(context.keyfile.clone()), ..*context };
-        let file = service.file.clone().map(|file| file.canonicalize().unwrap_or(file));
-        Ok(service.ownership(&context)?.map(|ownership| Takeover { ownership, context, file }))
+        Ok(())
     }
 
     /// Fails if this instance could not use the prefix. It then must not disturb the owner.
     /// Before a handover, that includes a restore, which is kept if it is still current afterwards.
     pub fn check(&self, session: &Session, is_handover: bool) -> Result {
-        let needs_restore = self.check_local_copy(session)?;
-        if is_handover && needs_restore {
-            self.retry(|| self.stage())?;
-        }
+        self.retry(|| match (self.unless_defective(|| self.check_local_copy(session))?, &self.rebuilder) {
+            (Some(true), _) if is_handover => self.stage().map(drop),
+            (None, Some(rebuilder)) => rebuilder.borrow_mut().stage(|| false).map(drop),
+            _ => Ok(()),
+        })
+        .map_err(|failure| self.with_advice(failure))?;
         session.value("SELECT maniac_key(NULL)", []).map(drop)
+    }
+
+    /// Runs a step that uses the store. Returns `None` if the store has to be rebuilt first.
+    fn unless_defective<T>(&self, step: impl FnOnce() -> Result<T>) -> Result<Option<T>> {
+        let Some(mut rebuilder) = self.rebuilder.as_ref().map(RefCell::borrow_mut) else { return step().map(Some) };
+        if rebuilder.is_needed()? {
+            return Ok(None);
+        }
+        match step() {
+            Err(failure) if failure == self.unrelated() && self.existing_file().is_some() => {
+                rebuilder
+                    .require(&format!("{} has another store already, or the local one was lost", self.ownership.url));
+                Ok(None)
+            }
+            Err(failure) if rebuilder.explains_failure(&failure)? => Ok(None),
+            outcome => outcome.map(Some),
+        }
     }
 
     /// Returns true if the prefix has commits that this disk lacks.
     fn check_local_copy(&self, session: &Session) -> Result<bool> {
         let (url, given) = (&self.ownership.url, self.key_id(session)?);
-        let current = self.retry(|| self.current_history(session))?;
+        let current = self.current_history(session)?;
         if self.has_store() {
             let store = self.open()?;
-            let compare = || self.retry(|| self.ownership.compare(&store));
-            let mut comparison = compare();
-            if comparison.as_ref().is_err_and(|failure| failure.is(Kind::Corrupt)) {
-                self.ownership.repair(&store);
-                comparison = compare();
-            }
-            return match comparison? {
+            return match self.ownership.compare(&store)? {
                 Comparison::Unrelated => Err(self.unrelated()),
                 comparison => Ok(matches!(comparison, Comparison::Behind | Comparison::Diverged)),
             };
         }
         let describe = |id: &Value| id.as_str().map_or("no key".to_owned(), |id| format!("the key {id}"));
         match current {
-            Some(_) if self.existing_file().is_some() => Err(self.unrelated()),
             Some(ref current) if current["key_id"] != given => {
                 let (needed, given) = (describe(&current["key_id"]), describe(&given));
                 let message = format!(
@@ -94,6 +173,7 @@ impl Takeover {
                 );
                 Err(Failure::new(Kind::Input, message))
             }
+            Some(_) if self.existing_file().is_some() => Err(self.unrelated()),
             _ => Ok(current.is_some()),
         }
     }
@@ -107,15 +187,15 @@ impl Takeover {
         )
     }
 
-    /// Returns the reason why a successor would miss this instance's last commits, if there is one.
-    pub fn obstacle(&self) -> Result<Option<String>> {
+    /// Fails if a successor would miss this instance's last commits.
+    pub fn check_handover(&self) -> Result {
         const ERRORS: &str = "SELECT max(last_error) FROM (SELECT last_error FROM maniac_remote UNION ALL \
                               SELECT last_error FROM maniac_follower WHERE state IN ('paused', 'error'))";
         if !self.has_store() {
-            return Ok(None);
+            return Ok(());
         }
         let store = Session::new(self.context.database(&self.ownership.store).read(None, None)?);
-        Ok(store.value(ERRORS, [])?.as_str().map(str::to_owned))
+        store.value(ERRORS, [])?.as_str().map_or(Ok(()), |error| Err(Failure::new(Kind::Busy, error)))
     }
 
     /// Logs a warning if the application has exited without creating its file.
@@ -147,23 +227,31 @@ impl Takeover {
     pub fn restore(&self, session: &Session) -> Result {
         let restored = self.retry(|| {
             self.acquire(session, false)?;
-            self.update_store(session)?;
-            if !self.has_store() {
-                return Ok(());
+            if let (None, Some(rebuilder)) = (self.unless_defective(|| self.claim(session))?, &self.rebuilder) {
+                rebuilder.borrow_mut().rebuild(|| false)?;
+                self.claim(session)?;
             }
-            // This saves the lease's token in a new store.
-            self.acquire(session, false)?;
-            let store = self.open()?;
-            match self.ownership.claim(&store) {
-                Err(_) if matches!(self.ownership.compare(&store)?, Comparison::Behind | Comparison::Diverged) => {
-                    Err(Failure::new(Kind::Busy, "a writer without the lease has uploaded during the restore"))
-                }
-                claimed => claimed,
-            }
+            Ok(())
         });
-        restored.and_then(|()| self.write_file())?;
+        restored.and_then(|()| self.write_file()).map_err(|failure| self.with_advice(failure))?;
         // The next database may have another key, or none.
         session.value("SELECT maniac_key(NULL)", []).map(drop)
+    }
+
+    fn claim(&self, session: &Session) -> Result {
+        self.update_store(session)?;
+        if !self.has_store() {
+            return Ok(());
+        }
+        // This saves the lease's token in a new store.
+        self.acquire(session, false)?;
+        let store = self.open()?;
+        match self.ownership.claim(&store) {
+            Err(_) if matches!(self.ownership.compare(&store)?, Comparison::Behind | Comparison::Diverged) => {
+                Err(Failure::new(Kind::Busy, "a writer without the lease has uploaded during the restore"))
+            }
+            claimed => claimed,
+        }
     }
 
     fn update_store(&self, session: &Session) -> Result {
@@ -284,6 +372,18 @@ impl Takeover {
         Ok(Session::new(self.context.database(&self.ownership.store).branch("main")?))
     }
 
+    /// Without a file, a corrupt store may have the only copy of the last commits.
+    fn with_advice(&self, mut failure: Failure) -> Failure {
+        let store = self.ownership.store.display().to_string();
+        if failure.is(Kind::Corrupt) && self.existing_file().is_none() && failure.message.contains(&store) {
+            failure.message += ". To continue from the bucket, without the commits that it lacks, move the store away";
+        } else if failure.is(Kind::Corrupt) && failure.message.starts_with(&self.ownership.url) {
+            failure.message += ". Run `maniac verify` on the disk that wrote last. If that disk is lost, run `maniac \
+                                restore`, and continue in another prefix";
+        }
+        failure
+    }
+
     fn unrelated(&self) -> Failure {
         let Ownership { url, store, .. } = &self.ownership;
         let local = self.file.as_ref().unwrap_or(store).display();
@@ -298,11 +398,7 @@ impl Takeover {
         let mut problems = ProblemLog::new(&self.context, self.ownership.url.clone());
         loop {
             match step() {
-                Err(failure)
-                    if [Kind::Unavailable, Kind::NotFound, Kind::Busy, Kind::Full]
-                        .iter()
-                        .any(|kind| failure.is(*kind)) =>
-                {
+                Err(failure) if may_pass(&failure) => {
                     problems.set(vec![format!("{failure}; retrying")]);
                     signals::sleep(RETRY_DELAY)?;
                 }
@@ -314,6 +410,11 @@ impl Takeover {
     fn log(&self, level: &str, message: &str) {
         log(&self.context, level, &self.ownership.url, message);
     }
+}
+
+/// Returns true if waiting may correct a failure.
+fn may_pass(failure: &Failure) -> bool {
+    [Kind::Unavailable, Kind::NotFound, Kind::Busy, Kind::Full].iter().any(|kind| failure.is(*kind))
 }
 
 fn remove_durably(path: &Path) -> Result {

@@ -67,6 +67,13 @@ impl Terminal {
         Ok(writeln!(self.out)?)
     }
 
+    /// Writes a text that is wrapped between its words.
+    pub fn paragraph(&mut self, indent: usize, style: Style, text: &str) -> Result {
+        let words =
+            text.split(' ').enumerate().map(|(n, word)| (style, format!("{}{word}", if n > 0 { " " } else { "" })));
+        self.line(indent, words)
+    }
+
     pub fn flush(&mut self) -> Result {
         Ok(self.out.flush()?)
     }

@@ -14,6 +14,9 @@ use crate::node::FANOUT;
 use crate::packs::{Packs, stored_name};
 use crate::tree::{self, Root, Visit};
 
+/// After this many chunks, a check drops the mapped pages, which bounds its resident memory.
+const CHUNKS_PER_RELEASE: usize = 16;
+
 /// A callback that receives each corrupt item's error, and the pages that it makes unreadable.
 pub type ReportCorruption<'a> = dyn FnMut(RangeInclusive<PageNo>, ChunkError) + 'a;
 
@@ -66,6 +69,44 @@ impl Packs {
         }
     }
 
+    /// Verifies the items that `roots` use in the `new` packs, to which no other pack refers.
+    /// Returns false if `should_continue` has cancelled the check.
+    ///
+    /// # Errors
+    /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
+    pub fn check_new<'r>(
+        &self,
+        roots: impl IntoIterator<Item = &'r Root>,
+        new: &[u32],
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<bool, ChunkError> {
+        // An open pack stays readable if a newer checkpoint removes it.
+        new.iter().try_for_each(|number| self.pack(*number).map(drop))?;
+        let (new, mut seen, mut outcome) = (FxHashSet::from_iter(new), FxHashSet::default(), Ok(true));
+        for root in roots {
+            root.walk(self, &mut |visit| match visit {
+                _ if !matches!(outcome, Ok(true)) => false,
+                Visit::Node { address, .. } | Visit::Chunk { address, .. } => {
+                    let is_new = new.contains(&address.pack()) && seen.insert(address);
+                    if is_new && seen.len().is_multiple_of(CHUNKS_PER_RELEASE) {
+                        self.release();
+                        outcome = Ok(should_continue());
+                    }
+                    is_new
+                }
+                Visit::Page(slot) if new.contains(&slot.address.pack()) => {
+                    outcome = self.retry_if_evicted(|| self.slot_page(&slot).map(|_| true));
+                    true
+                }
+                Visit::Page(_) | Visit::Base { .. } => true,
+            })?;
+        }
+        if matches!(outcome, Ok(true)) {
+            new.into_iter().try_for_each(|number| self.check_names(*number))?;
+        }
+        outcome
+    }
+
     /// Checks that this set has every pack that `roots` reference. Reads trees, but no pages.
     ///
     /// # Errors
@@ -90,7 +131,10 @@ impl Packs {
     /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn check_names(&self, number: u32) -> Result<(), ChunkError> {
         let pack = self.pack(number)?;
-        for (name, offset) in pack.names() {
+        for (n, (name, offset)) in pack.names().enumerate() {
+            if n.is_multiple_of(CHUNKS_PER_RELEASE) {
+                pack.release();
+            }
             // Check the bounds first: `PackAddress::new` panics on a huge offset.
             pack.bytes(offset, 8)?;
             let address = PackAddress::new(number, offset / 8 * 8);

@@ -213,7 +213,7 @@ impl Database {
             Some(pages) => bytes::read(pages, out, offset),
             None => bytes::read(&self.view.newest()?, out, offset),
         };
-        let whole = whole.inspect_err(|_| self.view.note_failure())?;
+        let whole = whole.map_err(ConnectionError::from).inspect_err(|error| self.view.note_failure(error))?;
         if offset == page_one::CHANGE_COUNTER as u64 && out.len() == 16 && mem::take(&mut self.reread) {
             // SQLite validates its cache against the change counter, so an altered value
             // invalidates the cache.

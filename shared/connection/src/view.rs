@@ -110,7 +110,8 @@ impl View {
     }
 
     /// Records that a page could not be read.
-    pub fn note_failure(&mut self) {
+    pub fn note_failure(&mut self, error: &ConnectionError) {
+        self.store.corruption_marker().record(error.kind(), error);
         self.failed = true;
     }
 

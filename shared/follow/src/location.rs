@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use maniac_disk::Disk;
-use maniac_disk::os::Os;
+use maniac_disk::os::{Os, nonlocal_file_system};
 use maniac_store::Store;
 
 use crate::error::{FollowError, Result};
@@ -54,4 +54,15 @@ impl Location {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns a warning if the file system of `file` may hide the application's locks and writes.
+/// The file need not exist yet.
+pub fn file_system_warning(file: &Path) -> Option<String> {
+    let name = file.ancestors().take(2).find_map(|path| nonlocal_file_system(path).ok())??;
+    Some(format!(
+        "{} is on {name}. Unless the application uses this same mount, its locks and writes may not be visible, and \
+         versions may be stale or corrupt. Follow the file where the application opens it",
+        file.display()
+    ))
 }

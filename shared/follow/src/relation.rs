@@ -10,6 +10,7 @@ use maniac_store::{Store, Task, TaskLock};
 use crate::corruption;
 use crate::error::FollowError;
 use crate::follower::is_running;
+use crate::location::file_system_warning;
 use crate::status_file::StatusFile;
 
 /// A follower without a heartbeat for this long is suspended, or blocked by its disk.
@@ -25,6 +26,7 @@ pub const FOLLOWER: Relation = Relation {
         ("journal_mode", Type::Text),
         ("last_error", Type::Text),
         ("corruption", Type::Text),
+        ("warning", Type::Text),
     ],
 };
 
@@ -56,6 +58,7 @@ pub fn follower(store: &Arc<Store>) -> Result<Rows, FollowError> {
         Field::text(journal_mode),
         error.into(),
         corruption.into(),
+        file_system_warning(&file).into(),
     ];
     Ok(Box::new(std::iter::once(Ok(row))))
 }

@@ -23,10 +23,16 @@ const FIRST_OVERFLOW: u64 = ROLES.len() as u64 + 1;
 
 type Result<T> = std::result::Result<T, FormatError>;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 struct Node {
     parent: PageNo,
     role: Role,
+}
+
+impl Node {
+    fn is_on_freelist(self) -> bool {
+        matches!(self.role, Role::FreeTrunk | Role::FreeLeaf)
+    }
 }
 
 /// The parent and the role of each page of a sound database, in 12 bytes a page.
@@ -72,27 +78,37 @@ impl Structure {
         self.walk(&old, &new)
     }
 
-    /// Writes the role and the parent of each page, or 0 for a page to which nothing refers.
+    /// Writes each run of pages that have the same role and parent. docs/format.md has the layout.
     pub fn encode(&self, page_count: u32, mut write: impl FnMut(u64)) {
-        for node in (1..=page_count).map(|no| self.node(PageNo(no))) {
-            write(node.map_or(0, |node| match node.role {
+        for run in self.nodes.get(1..=page_count as usize).unwrap_or_default().chunk_by(PartialEq::eq) {
+            let role = run[0].map_or(0, |node| match node.role {
                 Role::Overflow(rest) => FIRST_OVERFLOW + u64::from(rest),
                 role => 1 + ROLES.iter().position(|other| *other == role).expect("all roles are listed") as u64,
-            }));
-            node.iter().for_each(|node| write(node.parent.0.into()));
+            });
+            write(role << 1 | u64::from(run.len() > 1));
+            if run.len() > 1 {
+                write(run.len() as u64);
+            }
+            run[0].iter().for_each(|node| write(node.parent.0.into()));
         }
     }
 
     /// Reverses [`Structure::encode`]. Returns `None` if a number is missing or too large.
     pub fn decode(page_count: u32, mut read: impl FnMut() -> Option<u64>) -> Option<Structure> {
         let mut structure = Structure { nodes: vec![None; page_count as usize + 1], ..Structure::default() };
-        for no in (1..=page_count).map(PageNo) {
-            let role = match read()? {
+        let mut rest = &mut structure.nodes[1..];
+        while !rest.is_empty() {
+            let tag = read()?;
+            let length = if tag & 1 == 0 { 1 } else { u32::try_from(read()?).ok()? };
+            let run = rest.split_off_mut(..length as usize)?;
+            let role = match tag >> 1 {
                 0 => continue,
                 number @ 1..FIRST_OVERFLOW => ROLES[number as usize - 1],
                 number => Role::Overflow((number - FIRST_OVERFLOW).try_into().ok()?),
             };
-            structure.set(no, Some(Node { parent: PageNo(read()?.try_into().ok()?), role }));
+            let node = Node { parent: PageNo(read()?.try_into().ok()?), role };
+            run.fill(Some(node));
+            structure.free_pages += if node.is_on_freelist() { length } else { 0 };
         }
         Some(structure)
     }
@@ -107,9 +123,7 @@ impl Structure {
     }
 
     fn set(&mut self, no: PageNo, node: Option<Node>) {
-        let free = |node: Option<Node>| {
-            u32::from(node.is_some_and(|node| matches!(node.role, Role::FreeTrunk | Role::FreeLeaf)))
-        };
+        let free = |node: Option<Node>| u32::from(node.is_some_and(Node::is_on_freelist));
         self.free_pages = self.free_pages + free(node) - free(self.node(no));
         self.nodes[no.0 as usize] = node;
     }

@@ -11,7 +11,7 @@ use crate::error::{FollowError, Result};
 use crate::files::database::{DatabaseHeader, check_writers};
 use crate::files::events::{CLOCK_TICK, FileEvents, time_to_next_tick};
 use crate::heartbeat::Heartbeat;
-use crate::location::Location;
+use crate::location::{Location, file_system_warning};
 use crate::poll::{Attempt, Poll, Stop};
 use crate::recorder::Recorder;
 use crate::resume::baseline::FileStamp;
@@ -198,6 +198,9 @@ impl Worker {
         self.lock = TaskLock::take(&**self.store.disk(), self.store.path(), Task::FollowFile)?;
         if self.lock.is_some() {
             tracing::info!(file = %self.location.path.display(), "following started");
+            if let Some(warning) = file_system_warning(&self.location.path) {
+                tracing::warn!("{warning}");
+            }
             return Ok(Next::After(Duration::ZERO));
         }
         Ok(if self.events.idle_time() < IDLE_TIMEOUT { Next::After(STANDBY_INTERVAL) } else { Next::Idle })

@@ -12,6 +12,9 @@ use subtle::ConstantTimeEq;
 
 use crate::message::{Request, Response};
 
+/// A client without the token gets the status code of this path, but not its body.
+const HEALTH_PATH: &str = "/healthz";
+
 pub struct Access {
     pub token: Option<String>,
     pub certificate: Option<CertificateDer<'static>>,
@@ -25,7 +28,9 @@ impl Access {
             let message = "The Host header must be localhost, an IP address, or a name in the server's certificate.";
             return Err(Response::text(421, message));
         }
-        if let Some(token) = &self.token {
+        let is_probe = request.uri.path() == HEALTH_PATH && !request.headers.contains_key(header::AUTHORIZATION);
+        let token = self.token.as_ref().filter(|_| !is_probe);
+        if let Some(token) = token {
             let presented = text(header::AUTHORIZATION).and_then(credential);
             if !presented.is_some_and(|presented| presented.as_bytes().ct_eq(token.as_bytes()).into()) {
                 let message = "Send the token as a bearer token, or as the password of any user name.";
@@ -35,7 +40,7 @@ impl Access {
         if request.method != Method::GET && request.method != Method::HEAD {
             return Err(Response::text(405, "This server is read-only. Write through SQLite."));
         }
-        Ok(Request::new(&request.uri, self.token.is_some()))
+        Ok(Request::new(&request.uri, token.is_some()))
     }
 
     /// Accepts only hosts that another site cannot point at this server, which prevents DNS

@@ -12,6 +12,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
 
 /// A `GET` or `HEAD` request that has passed the access checks.
 pub struct Request {
+    target: String,
     segments: Vec<String>,
     parameters: Vec<(String, String)>,
     /// True if the server requires a token, which the client has then presented.
@@ -23,10 +24,21 @@ impl Request {
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let pairs = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
         Request {
+            target: uri.to_string(),
             segments: uri.path().split('/').filter(|segment| !segment.is_empty()).map(decode).collect(),
             parameters: pairs.map(|(name, value)| (decode(name), decode(&value.replace('+', " ")))).collect(),
             is_authenticated,
         }
+    }
+
+    /// Recreates a request that another process has admitted. Returns `None` for an invalid target.
+    pub fn forwarded(target: &str, is_authenticated: bool) -> Option<Request> {
+        Some(Request::new(&target.parse().ok()?, is_authenticated))
+    }
+
+    /// Returns the path and the query as the client has sent them.
+    pub fn target(&self) -> &str {
+        &self.target
     }
 
     /// Returns the percent-decoded segments of the path. The path `/` has none.
@@ -43,14 +55,14 @@ impl Request {
 /// A complete response.
 pub struct Response {
     status: u16,
-    content_type: &'static str,
+    content_type: String,
     body: Bytes,
 }
 
 impl Response {
     /// Returns a response with an HTTP status code, a media type and a body.
-    pub fn new(status: u16, content_type: &'static str, body: impl Into<Vec<u8>>) -> Response {
-        Response { status, content_type, body: body.into().into() }
+    pub fn new(status: u16, content_type: &str, body: impl Into<Vec<u8>>) -> Response {
+        Response { status, content_type: content_type.to_owned(), body: body.into().into() }
     }
 
     /// Returns a response of plain text, to which a line break is appended.
@@ -63,11 +75,19 @@ impl Response {
         Response::new(status, "application/json", json.to_string())
     }
 
+    /// Returns the arguments of [`Response::new`].
+    pub fn parts(&self) -> (u16, &str, &[u8]) {
+        (self.status, &self.content_type, &self.body)
+    }
+
+    pub(crate) fn without_body(self) -> Response {
+        Response { body: Bytes::new(), ..self }
+    }
+
     pub(crate) fn into_http(self) -> http::Response<Full<Bytes>> {
         let mut response = http::Response::new(Full::new(self.body));
         *response.status_mut() = self.status.try_into().unwrap_or(http::StatusCode::INTERNAL_SERVER_ERROR);
         let headers = [
-            (header::CONTENT_TYPE, self.content_type),
             (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (header::CACHE_CONTROL, "no-store"),
@@ -79,6 +99,9 @@ impl Response {
         };
         let headers = headers.into_iter().chain(required);
         response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        response
+            .headers_mut()
+            .extend(HeaderValue::try_from(self.content_type).map(|value| (header::CONTENT_TYPE, value)));
         response
     }
 }

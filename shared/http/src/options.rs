@@ -23,7 +23,7 @@ pub struct ListenOptions {
     pub address: Option<String>,
     /// The TCP port. With 0, the system chooses one.
     pub port: u16,
-    /// A file with the token that every request must present.
+    /// A file with the token that requests must present, except for the status of `/healthz`.
     pub token_file: Option<PathBuf>,
     /// A PEM file with the certificate chain, beginning with the server's certificate.
     pub tls_cert: Option<PathBuf>,

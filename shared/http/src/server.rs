@@ -150,7 +150,8 @@ impl Service {
         let permit = self.handlers.clone().acquire_owned().await;
         let handling = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            (self.handler)(&request)
+            let response = (self.handler)(&request);
+            if self.access.token.is_some() && !request.is_authenticated { response.without_body() } else { response }
         });
         handling.await.unwrap_or_else(|_| Response::text(500, "The request has failed because of a bug in Maniac."))
     }

@@ -16,6 +16,8 @@ pub const CLUSTER: Relation = Relation {
         ("version", Type::Integer),
         ("lag_versions", Type::Integer),
         ("last_contact_ms", Type::Integer),
+        ("certificate_expires_in_ms", Type::Integer),
+        ("problem", Type::Text),
     ],
 };
 
@@ -24,7 +26,7 @@ pub const CLUSTER: Relation = Relation {
 /// # Errors
 /// `Cluster` if the process that runs the node does not respond in time.
 pub fn cluster(store: &Store) -> Result<Rows, StoreError> {
-    let (head, nodes) = (store.head(), maniac_cluster::nodes(store)?);
+    let (head, now_ms, nodes) = (store.head(), store.now_ms(), maniac_cluster::nodes(store)?);
     let number = |number: Option<u64>| number.map_or(Field::Null, |number| Field::Integer(number as i64));
     let rows = nodes.into_iter().map(move |node| {
         Ok(vec![
@@ -36,6 +38,8 @@ pub fn cluster(store: &Store) -> Result<Rows, StoreError> {
             number(node.version),
             number(node.version.map(|version| head.0.saturating_sub(version))),
             number(node.silent_ms),
+            node.certificate_expiry.map_or(Field::Null, |seconds| Field::Integer(seconds as i64 * 1000 - now_ms)),
+            node.problem.map_or(Field::Null, Field::Text),
         ])
     });
     Ok(Box::new(rows))

@@ -60,7 +60,7 @@ impl EntryCopy {
         let corrupt = |defect: Defect| defect.at(path, offset);
         entry.check_body().map_err(corrupt)?;
         if let Some(bytes) = entry.bytes().filter(|_| !entry.header.encrypted && entry.header.forms) {
-            return EntryCopy::known(bytes.into()).map_err(corrupt);
+            return EntryCopy::new(bytes.into()).map_err(corrupt);
         }
         let frames: Vec<FrameRef> = entry.frames().collect();
         let pages: Vec<(PageNo, Stored)> = frames.iter().map(|frame| (frame.page, frame.stored.decrypted())).collect();

@@ -77,6 +77,11 @@ pub fn open_key_file(store: &Path, bytes: &[u8], given: Option<&GivenKey>) -> Re
     envelope.open(&given.key).map_err(corrupt(store))
 }
 
+pub fn master_id(disk: &dyn Disk, store: &Path) -> Result<Option<String>, LogError> {
+    let Some(bytes) = read(disk, store)? else { return Ok(None) };
+    Ok(Some(Envelope::read(&bytes).map_err(LogError::unreadable(&path_of(store)))?.master().to_string()))
+}
+
 fn random(disk: &dyn Disk, store: &Path) -> Result<u128, LogError> {
     disk.random().map_err(LogError::io(store, "generate random bytes"))
 }

@@ -4,6 +4,7 @@
 //! appends and publishes: entries that a killed process left are not known to be committed.
 
 use maniac_base::{Term, Version};
+use maniac_disk::replace_whole;
 
 use crate::appender::Appender;
 use crate::copy::EntryCopy;
@@ -12,8 +13,8 @@ use crate::entry::Header;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd};
-use crate::replica_state::ReplicaState;
-use crate::segment::HEADER;
+use crate::replica_state::{ReplicaState, joining_path};
+use crate::segment::{HEADER, sync_dir};
 use crate::sync::Syncer;
 use crate::tail::{AppendedRange, SMALL, end_of, zero};
 
@@ -55,6 +56,37 @@ impl<'a> ReplicaLog<'a> {
             self.head.set_replica();
             Ok(())
         })
+    }
+
+    /// Turns an empty log into a replica before its cluster is known. That also holds for the log
+    /// that `Log::replace_by_copy` puts in its place. A log with entries is unchanged.
+    ///
+    /// # Errors
+    /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails.
+    pub fn begin_join(&self) -> Result<(), LogError> {
+        let (disk, path) = (&**self.files.disk(), joining_path(self.files.path()));
+        self.appender.with_lock(|_| {
+            if self.head.written() == Version(0) && !self.head.is_replica() {
+                replace_whole(disk, &path, |file| file.sync_all()).map_err(LogError::io(&path, "write"))?;
+                sync_dir(disk, self.files.path())?;
+                self.head.set_replica();
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns true between `begin_join` and `end_join`.
+    pub fn is_joining(&self) -> bool {
+        self.files.disk().stat(&joining_path(self.files.path())).is_ok()
+    }
+
+    /// Ends the join. The node's state must have been saved.
+    ///
+    /// # Errors
+    /// `Io` if a file operation fails.
+    pub fn end_join(&self) -> Result<(), LogError> {
+        let path = joining_path(self.files.path());
+        if self.is_joining() { self.files.disk().remove(&path).map_err(LogError::io(&path, "remove")) } else { Ok(()) }
     }
 
     /// Appends entries after version `last`, whose commit time is `last_ms`. They are not yet

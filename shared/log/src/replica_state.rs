@@ -96,6 +96,11 @@ fn path_of(store: &Path) -> PathBuf {
     store.join("RAFT")
 }
 
+/// Returns the path of the empty file that marks a store which waits to become a member.
+pub(crate) fn joining_path(store: &Path) -> PathBuf {
+    store.join("JOINING")
+}
+
 impl ReplicaState {
     pub(crate) fn is_at(disk: &dyn Disk, store: &Path) -> bool {
         disk.stat(&path_of(store)).is_ok()

@@ -351,6 +351,25 @@ impl Segment {
         })
     }
 
+    /// Verifies the checksums of a range of whole entries, or all blocks of a compressed segment.
+    ///
+    /// # Errors
+    /// `Corrupt` if stored data is invalid; `Io` if the file cannot be read.
+    pub fn check_range(&self, range: Range<u64>) -> Result<(), LogError> {
+        if let Some(compressed) = self.compressed_entries() {
+            return compressed.blocks().check().map_err(|(offset, defect)| defect.at(&self.path, offset));
+        }
+        let mut offset = range.start.max(HEADER);
+        while offset < range.end {
+            match entry::check(range.end - offset, &mut |at, buffer| self.read(offset + at, buffer))? {
+                Checked::Valid(header) => offset += header.length,
+                Checked::Newer(defect) => return Err(defect.at(&self.path, offset)),
+                _ => return Err(LogError::corrupt(&self.path, offset, "an entry does not match its checksum")),
+            }
+        }
+        Ok(())
+    }
+
     /// Calls `read` with the file's length. Retries if it fails and the file has shrunk, which
     /// happens when a writer closes the segment.
     pub(crate) fn within_file<T>(&self, mut read: impl FnMut(u64) -> Result<T, LogError>) -> Result<T, LogError> {

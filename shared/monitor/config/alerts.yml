@@ -21,21 +21,23 @@ groups:
           summary: "The mirror {{ $labels.mirror }} has failed. See maniac_status()."
 
       - alert: ManiacReplicationLag
-        expr: maniac_replication_lag_seconds > 1 unless maniac_mirror_paused == 1
+        expr: maniac_replication_lag_seconds > 1 + 2 * maniac_batch_interval_seconds unless maniac_mirror_paused == 1
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "The mirror {{ $labels.mirror }} is more than a second behind."
+          summary: "The mirror {{ $labels.mirror }} is more than a second and two batch intervals behind."
 
       - alert: ManiacChangesetsPending
-        expr: maniac_changesets_pending >= 10000
+        expr: maniac_changesets_pending >= 10000 unless maniac_replication_lag_seconds < 2 * maniac_batch_interval_seconds
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "At least 10,000 transactions wait for the mirror {{ $labels.mirror }}."
 
       - alert: ManiacApplyRateLow
-        expr: maniac_apply_rate < 1000 and maniac_changesets_pending > 1000 unless maniac_mirror_paused == 1
+        expr: >-
+          maniac_apply_rate < 1000 and maniac_changesets_pending > 1000 unless maniac_mirror_paused == 1
+          unless maniac_replication_lag_seconds < 2 * maniac_batch_interval_seconds
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -103,8 +105,22 @@ groups:
         annotations:
           summary: "The node {{ $labels.store }} has no live leader. Start a majority of the nodes."
 
+      - alert: ManiacClusterNodeUnhealthy
+        expr: maniac_cluster_is_healthy == 0 and maniac_cluster_has_leader == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The node {{ $labels.store }} lags or has a defect. Run maniac status."
+
+      - alert: ManiacClusterCertificateExpiring
+        expr: maniac_cluster_certificate_expires_in_seconds < 7 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of {{ $labels.store }} expires within a week. Replace its files."
+
       - alert: ManiacClusterNodeUnreachable
-        expr: maniac_cluster_node_last_contact_seconds > 30
+        expr: maniac_cluster_node_last_contact_seconds > 30 or maniac_cluster_node_is_reachable == 0
         for: 1m
         labels: { severity: warning }
         annotations:

@@ -36,6 +36,7 @@ const MIRROR: &[Definition<Value>] = &[
     ("maniac_mirror_up", "1 unless the mirror, or one of its tables or views, has failed.", |row| flag(mirror_problems(row).is_empty())),
     ("maniac_mirror_paused", "1 if the mirror is paused.", |row| flag(row["state"] == "Paused")),
     ("maniac_replication_lag_seconds", "The age of the oldest transaction that is not applied.", |row| seconds(&row["lag_ms"])),
+    ("maniac_batch_interval_seconds", "The time for which a transaction may wait for its batch, or 0.", |row| seconds(&row["batch_interval_ms"]).or(Some(0.0))),
     ("maniac_changesets_pending", "The transactions that are not applied, counted up to 10,000.", |row| row["lag_transactions"].as_f64()),
     ("maniac_changesets_applied_total", "The transactions applied since the attach.", |row| row["transactions"].as_f64()),
     ("maniac_apply_rate", "The transactions applied per second, over ten seconds.", |row| row["transactions_per_second"].as_f64()),
@@ -90,12 +91,15 @@ const STORE: &[Definition<StoreStatus>] = &[
     ("maniac_backup_sent_bytes_total", "The bytes sent to the bucket.", |status| status.remote["sent_bytes"].as_f64()),
     ("maniac_backup_failures_total", "The failed attempts to upload.", |status| status.remote["failures"].as_f64()),
     ("maniac_cluster_has_leader", "1 if this node is a member, and its leader is live.", |status| flag(status.has_leader()?)),
+    ("maniac_cluster_is_healthy", "1 if this node runs, has caught up and is sound.", |status| flag(status.has_leader()? && status.local_node()?["problem"].is_null())),
+    ("maniac_cluster_certificate_expires_in_seconds", "The time until the loaded certificate expires.", |status| seconds(&status.local_node()?["certificate_expires_in_ms"])),
     ("maniac_cluster_term", "This node's Raft term.", |status| status.cluster.first()?["term"].as_f64()),
 ];
 
 #[rustfmt::skip]
 const NODE: &[Definition<Value>] = &[
     ("maniac_cluster_node_is_leader", "1 if the node is the leader.", |row| flag(row["role"] == "leader")),
+    ("maniac_cluster_node_is_reachable", "1 unless the last probe of the node has failed.", |row| flag(row["is_local"] == 1 || row["problem"].is_null())),
     ("maniac_cluster_node_lag_versions", "The versions that the node lacks, as the leader knows it.", |row| row["lag_versions"].as_f64()),
     ("maniac_cluster_node_last_contact_seconds", "The time since the node's last message.", |row| seconds(&row["last_contact_ms"])),
 ];

@@ -151,6 +151,16 @@ impl StoreStatus {
         }
     }
 
+    /// Returns a message for each member that this node cannot reach.
+    pub fn unreachable_nodes(&self) -> impl Iterator<Item = &str> {
+        self.cluster.iter().filter(|node| node["is_local"] != 1).filter_map(|node| node["problem"].as_str())
+    }
+
+    /// Returns this node's row of `maniac_cluster`.
+    pub fn local_node(&self) -> Option<&Value> {
+        self.cluster.iter().find(|node| node["is_local"] == 1)
+    }
+
     /// Returns whether the store is a member with a live leader, or `None` if it is not a node.
     /// A node keeps naming its last leader while no quorum can elect another, so a role alone does
     /// not prove that.

@@ -147,11 +147,15 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
         add("follower", corruption, "Restore or repair the file, and then remove the tag of its last sound version.");
     }
     if status.has_leader() == Some(false) {
-        let summary = match status.cluster.iter().any(|node| node["is_local"] == 1) {
+        let summary = match status.local_node().is_some() {
             true => "this node is not in contact with a leader that has a quorum",
-            false => "this node does not run, or is not a member of its cluster",
+            false => "this node does not run, or is not a member of its cluster: a new one needs a quorum to admit it",
         };
-        add("cluster", summary, "Start a majority of the nodes, and check their network and maniac_cluster.");
+        let summary = Vec::from_iter([summary].into_iter().chain(status.unreachable_nodes())).join("; ");
+        add("cluster", &summary, "Start a majority of the nodes, and check their network and maniac_cluster.");
+    }
+    if let Some(problem) = status.local_node().and_then(|node| node["problem"].as_str()) {
+        add("cluster", problem, "Send requests to the other nodes meanwhile.");
     }
     problems
 }

@@ -1,5 +1,6 @@
 //! The crate's error type. Its messages never contain credentials.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use maniac_base::{Kind, Version};
@@ -57,6 +58,9 @@ pub enum RemoteError {
     /// An object is missing or corrupt.
     #[error("{url}/{object} is corrupt: {reason}")]
     Corrupt { url: String, object: String, reason: String },
+    /// An upload has found a file of the store itself corrupt or unreadable.
+    #[error("the local store cannot be uploaded: {reason}")]
+    CorruptStore { reason: String },
     /// Objects are lost, but an older version can still be restored.
     #[error("{cause}. Version {newest_intact} is the newest restorable version: restore that one")]
     Incomplete { cause: Box<RemoteError>, newest_intact: Version },
@@ -92,10 +96,24 @@ impl RemoteError {
         }
     }
 
+    /// Returns true if a file of the store is corrupt, truncated, missing or on a bad sector.
+    pub(crate) fn is_local_loss(&self) -> bool {
+        const EIO: i32 = 5;
+        match self {
+            RemoteError::Store(StoreError::Log(LogError::Io { source, action: "open" | "read", .. })) => {
+                matches!(source.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
+                    || source.raw_os_error() == Some(EIO)
+            }
+            RemoteError::Store(StoreError::Log(LogError::NotAStore { .. })) => true,
+            RemoteError::Store(error) => error.kind() == Kind::Corrupt,
+            _ => false,
+        }
+    }
+
     /// Returns true if the operating system has refused a local path.
     fn is_inaccessible_path(&self) -> bool {
         let cause = std::error::Error::source(self).and_then(|cause| cause.downcast_ref::<std::io::Error>());
-        cause.is_some_and(|cause| cause.kind() != std::io::ErrorKind::NotFound)
+        cause.is_some_and(|cause| cause.kind() != ErrorKind::NotFound)
     }
 
     /// Returns the category of the error, from which the hosts derive their error codes.
@@ -107,7 +125,9 @@ impl RemoteError {
             RemoteError::Unrestorable(cause) if cause.is_inaccessible_path() => Kind::Unavailable,
             RemoteError::Unrestorable(_) => Kind::Corrupt,
             RemoteError::Empty { .. } | RemoteError::OutOfRange { .. } => Kind::NotFound,
-            RemoteError::Corrupt { .. } | RemoteError::Incomplete { .. } => Kind::Corrupt,
+            RemoteError::Corrupt { .. } | RemoteError::CorruptStore { .. } | RemoteError::Incomplete { .. } => {
+                Kind::Corrupt
+            }
             RemoteError::NewerFormat { .. } => Kind::NewerFormat,
             RemoteError::Interrupted { .. } => Kind::Interrupted,
             RemoteError::ConcurrentUpload { .. } | RemoteError::Leased { .. } | RemoteError::NotUploaded { .. } => {
@@ -159,6 +179,16 @@ const REMEDIES: [(&[&str], &str); 9] = [
 pub fn lacks_bucket(error: &object_store::Error) -> bool {
     let text = error.to_string();
     NO_BUCKET.iter().any(|code| text.contains(&format!("<Code>{code}<")))
+}
+
+/// The message for the HTTP status 501.
+pub const NOT_IMPLEMENTED: &str = "501 Not Implemented";
+
+/// Returns true if the server does not implement a request, so that a retry cannot succeed.
+pub fn is_unsupported(error: &object_store::Error) -> bool {
+    let text = error.to_string();
+    let signs = [NOT_IMPLEMENTED, "<Code>NotImplemented<", "405 Method Not Allowed", "non-partial response"];
+    signs.iter().any(|sign| text.contains(sign))
 }
 
 /// Returns the cause of a failed request and its remedy, without passwords, signatures and tokens.

@@ -112,7 +112,7 @@ pub fn tree_pages(
     visit(root, root)?;
     let height = height(db, root)?;
     let mut level = if height > 0 { vec![root] } else { Vec::new() };
-    let mut seen = 1u64;
+    let (mut seen, page_count) = (1u64, db.page_count());
     for depth in 1..=height {
         let mut below = Vec::new();
         for parent in level {
@@ -122,11 +122,11 @@ pub fn tree_pages(
             }
             for child in page.children() {
                 let child = child?;
-                if child.0 == 0 || child.0 > db.page_count() {
+                if child.0 == 0 || child.0 > page_count {
                     return Err(FormatError::malformed(parent, 0, "refers to a page outside the database"));
                 }
                 seen += 1;
-                if seen > u64::from(db.page_count()) {
+                if seen > u64::from(page_count) {
                     return Err(FormatError::malformed(parent, 0, "the b-tree contains a cycle"));
                 }
                 visit(child, parent)?;

@@ -320,7 +320,7 @@ fn verify(source: &Arc<Store>, path: &Path, version: Version) -> Result<(), Stor
     if let Some(issue) = Fsck::new(&backup).check_locked(version)?.first() {
         return Err(failed(format!("{}: {}", issue.file.display(), issue.reason)));
     }
-    for branch in Refs::new(&backup).branches()? {
+    for branch in Refs::new(&backup).all_branches()? {
         Snapshot::at_version(&backup, branch.id, version)
             .map_err(|error| failed(format!("branch \"{}\": {error}", branch.name)))?;
     }

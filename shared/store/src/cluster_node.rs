@@ -65,6 +65,11 @@ impl<'a> ClusterNode<'a> {
         self.store.cluster().is_some_and(|cluster| cluster.leads(self.store))
     }
 
+    /// Returns true if this process runs the node.
+    pub fn runs_here(&self) -> bool {
+        self.store.cluster().is_some_and(|cluster| cluster.runs_node(self.store))
+    }
+
     /// Returns true if local writers are queued for the write lock of a branch.
     pub fn has_waiting_writers(&self, branch: BranchId) -> bool {
         has_waiters(self.store, branch)

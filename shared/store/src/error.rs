@@ -105,10 +105,13 @@ pub enum StoreError {
     Busy { branch: String },
     /// The cluster cannot grant a write lease; retry when it has a leader.
     #[error(
-        "nothing was committed, since no leader with a majority answers ({reason}): try again later, or wait with \
+        "nothing was committed, since the cluster granted no write lock ({reason}): try again later, or wait with \
          PRAGMA busy_timeout"
     )]
     NoLeader { reason: String },
+    /// A new node can neither found nor join its cluster yet.
+    #[error("this node waits for its cluster: {reason}")]
+    AwaitingMembers { reason: String },
     /// The transaction was built on a version that is no longer the head; roll back and start over.
     #[error("branch \"{branch}\" has moved on from version {base} to {head}: roll back and run the transaction again")]
     Stale { branch: String, base: Version, head: Version },
@@ -208,7 +211,7 @@ impl StoreError {
             | StoreError::BadNode { .. } => Kind::Input,
             StoreError::Unconfirmed { .. } => Kind::Unavailable,
             StoreError::BadBackup { .. } | StoreError::MissingCheckpoint { .. } => Kind::Corrupt,
-            StoreError::Busy { .. } | StoreError::NoLeader { .. } => Kind::Busy,
+            StoreError::Busy { .. } | StoreError::NoLeader { .. } | StoreError::AwaitingMembers { .. } => Kind::Busy,
             StoreError::Stale { .. } => Kind::Stale,
             StoreError::Unrecoverable { .. } => Kind::Corrupt,
             StoreError::LowSpace { .. } => Kind::Full,

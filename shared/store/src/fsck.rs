@@ -112,6 +112,14 @@ impl<'a> Fsck<'a> {
         if let Some(lock) = lock {
             lock.unlock(CHECKPOINT);
         }
+        match report.as_deref() {
+            Ok([]) => self.store.corruption_marker().clear(),
+            Ok([first, ..]) => self
+                .store
+                .corruption_marker()
+                .record(Kind::Corrupt, &format!("{}: {}", first.file.display(), first.reason)),
+            Err(error) => self.store.corruption_marker().record(error.kind(), error),
+        }
         report
     }
 

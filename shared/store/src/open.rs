@@ -146,6 +146,16 @@ impl Store {
         Store::open_with(self.path(), options, &key_choice(self.log()))
     }
 
+    /// If this was an empty store that has joined a cluster since, opens the store that replaced it.
+    ///
+    /// # Errors
+    /// As for [`Store::open_with`].
+    pub fn replacement(&self) -> Result<Option<Arc<Store>>, StoreError> {
+        (self.last_written() == Version(0) && self.is_replica() && !self.is_in_place())
+            .then(|| self.reopen())
+            .transpose()
+    }
+
     pub(crate) fn from_log(log: Arc<Log>, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
         finish_interrupted_install(&log)?;
         publish_checkpoint(&log)?;
@@ -214,6 +224,10 @@ fn create_log(
     options: OpenOptions,
     key: Option<&GivenKey>,
 ) -> Result<(), StoreError> {
+    // A joining store has no log while that is being replaced, or if the process was killed then.
+    if disk.stat(&path.join("JOINING")).is_ok() && disk.stat(&path.join("RAFT")).is_err() {
+        return Ok(maniac_log::create_log(disk, path, key)?);
+    }
     let known = ["LOCK", "HEAD", "HEAD.new", "log", "KEY"];
     for name in disk.list(path).map_err(StoreError::io(path, "list"))? {
         let is_key = name.to_str().is_some_and(|name| name.starts_with("KEY-") && name.ends_with(".new"));

@@ -26,6 +26,9 @@ use crate::snapshot::Snapshot;
 use crate::store::Store;
 use crate::version_ref::{VersionRef, check_name, time_text};
 
+/// Starts the names of the branches and tags that migrations and clones keep for themselves.
+pub const RESERVED_PREFIX: &str = "maniac/";
+
 /// The description of a branch at the time of the call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Branch {
@@ -62,11 +65,19 @@ impl<'a> Refs<'a> {
         Refs { store, log: store.log(), epochs: store.epochs() }
     }
 
-    /// Returns all branches in creation order.
+    /// Returns the application's branches in creation order, without the internal ones.
     ///
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn branches(&self) -> Result<Vec<Branch>, StoreError> {
+        Ok(self.all_branches()?.into_iter().filter(|branch| !branch.name.starts_with(RESERVED_PREFIX)).collect())
+    }
+
+    /// Returns all branches in creation order, including those with the [`RESERVED_PREFIX`].
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn all_branches(&self) -> Result<Vec<Branch>, StoreError> {
         self.describe(|index| Ok(index.branches().map(|(id, _)| id).collect()))
     }
 
@@ -195,34 +206,36 @@ impl<'a> Refs<'a> {
         self.branch(name)
     }
 
-    /// Drops a branch.
+    /// Drops a branch with its internal branches and tags. All of them are locked and checked
+    /// before the first one is dropped.
     ///
     /// # Errors
-    /// `NoSuchBranch`, `Busy` if a writer holds its lock, and `CannotDrop` if it is `main` or has
-    /// child branches or tags.
+    /// `NoSuchBranch`, `Busy` if a writer holds a lock, and `CannotDrop` if it is `main` or has
+    /// other child branches or tags.
     pub fn drop_branch(&self, name: &str) -> Result<(), StoreError> {
         let id = self.branch(name)?.id;
-        // The lock ensures that no transaction is open on the branch.
-        let mut lock = WriteLock::new(self.store, id)?;
-        lock.acquire()?;
-        Appender::new(self.store).append_control(id, |index, _| {
-            let refuse = |reason: String| StoreError::CannotDrop { name: name.to_owned(), reason };
-            let state = self.epochs.known_branch(index, id)?;
-            if id == BranchId::MAIN {
-                return Err(refuse("it is the store's first branch".into()));
-            }
-            if let Some((_, child)) = index.branches().find(|(_, child)| child.parent == Some(id)) {
-                return Err(refuse(format!("branch \"{}\" was forked from it; drop that one first", child.name)));
-            }
-            if let Some(tag) = index.tags().find(|tag| tag.branch == id) {
-                return Err(refuse(format!(
-                    "tag \"{}\" refers to one of its versions; call maniac_untag first",
-                    tag.name
-                )));
-            }
-            Ok(control_entry(EntryKind::BranchDropped, id, state.head(), Vec::new()))
-        })?;
-        Ok(())
+        let is_internal = |state: &BranchState| state.parent == Some(id) && state.name.starts_with(RESERVED_PREFIX);
+        let mut ids = Vec::from_iter(
+            self.epochs.current().index.read().branches().filter(|(_, state)| is_internal(state)).map(|(id, _)| id),
+        );
+        ids.push(id);
+        // The locks ensure that no transaction is open on the branches.
+        let mut locks = ids.iter().map(|id| WriteLock::new(self.store, *id)).collect::<Result<Vec<_>, _>>()?;
+        locks.iter_mut().try_for_each(WriteLock::acquire)?;
+        let mut tags = self.tags()?;
+        tags.retain(|tag| tag.branch == id && tag.name.starts_with(RESERVED_PREFIX));
+        check_drop(&self.epochs.current().index.read(), name, &ids, &tags)?;
+        let append_drop = |id: &BranchId| {
+            let entry = |index: &Index| {
+                let head = self.epochs.known_branch(index, *id)?.head();
+                check_drop(index, name, &[*id], &[])?;
+                Ok(control_entry(EntryKind::BranchDropped, *id, head, Vec::new()))
+            };
+            Appender::new(self.store).append_control(*id, |index, _| entry(index)).map(drop)
+        };
+        ids.iter().filter(|other| **other != id).try_for_each(append_drop)?;
+        tags.iter().try_for_each(|tag| self.drop_tag(&tag.name))?;
+        append_drop(&id)
     }
 
     /// Renames a branch.
@@ -421,6 +434,22 @@ pub(crate) struct Reference {
     pub branch: BranchId,
     pub to: (BranchId, Version),
     pub note: Vec<u8>,
+}
+
+/// Fails if anything needs the branches `ids`, apart from these themselves and `tags`.
+fn check_drop(index: &Index, name: &str, ids: &[BranchId], tags: &[Tag]) -> Result<(), StoreError> {
+    let mut others = index.branches().filter(|(id, _)| !ids.contains(id));
+    let mut other_tags = index.tags().filter(|tag| tags.iter().all(|dropped| dropped.name != tag.name));
+    let reason = if ids.contains(&BranchId::MAIN) {
+        "it is the store's first branch".into()
+    } else if let Some((_, child)) = others.find(|(_, child)| child.parent.is_some_and(|id| ids.contains(&id))) {
+        format!("branch \"{}\" was forked from it; drop that one first", child.name)
+    } else if let Some(tag) = other_tags.find(|tag| ids.contains(&tag.branch)) {
+        format!("tag \"{}\" refers to one of its versions; call maniac_untag first", tag.name)
+    } else {
+        return Ok(());
+    };
+    Err(StoreError::CannotDrop { name: name.to_owned(), reason })
 }
 
 fn check_branch_name(name: &str) -> Result<(), StoreError> {

@@ -12,6 +12,7 @@ use maniac_log::{Durability, EntryCopy, Log, LogError, TruncationCount};
 use crate::commit::clock::CommitClock;
 use crate::commit::pending::PendingCommits;
 use crate::compression_scheduler::CompressionScheduler;
+use crate::corruption_marker::CorruptionMarker;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::idle::{self, DirectoryId};
@@ -97,11 +98,10 @@ pub trait Cluster: Any + Send + Sync {
         Ok(())
     }
 
-    /// Makes this process take over the node when the process that runs it exits.
-    ///
-    /// # Errors
-    /// Fails if this process cannot run the node.
-    fn stand_by(&self, store: &Arc<Store>) -> Result<(), StoreError>;
+    /// Returns true if this process runs the store's node.
+    fn runs_node(&self, store: &Store) -> bool {
+        self.leads(store)
+    }
 }
 
 /// A versioned, branching page store in one directory, which any number of processes can share.
@@ -270,6 +270,14 @@ impl Store {
         self.state.epochs.last_time_ms()
     }
 
+    /// Returns the time of a version since the newest checkpoint, in milliseconds since the Unix
+    /// epoch. It reads no file.
+    pub fn recent_commit_time(&self, version: Version) -> Option<i64> {
+        let epoch = self.state.epochs.current();
+        let index = epoch.index.read();
+        if version == index.start() { index.checkpoint_ms() } else { index.entry(version).map(|entry| entry.time_ms) }
+    }
+
     /// Returns how often written entries were truncated, after a disk failure or a leader change.
     pub fn truncations(&self) -> TruncationCount {
         self.state.log.truncations()
@@ -340,6 +348,11 @@ impl Store {
     /// Returns true if the store is a node or a read replica of a cluster.
     pub fn is_replica(&self) -> bool {
         self.state.log.is_replica()
+    }
+
+    /// Returns the record of corruption in a node's files.
+    pub fn corruption_marker(&self) -> CorruptionMarker<'_> {
+        CorruptionMarker(&self.state.log)
     }
 
     /// Returns the file system and clock that the store uses.

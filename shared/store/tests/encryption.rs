@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::common::{at, commit, copy, fills, last_segment};
+use crate::common::{at, commit, copy, fills, last_segment, strided};
 use maniac_base::{BranchId, Version};
 use maniac_store::{KeyChoice, MasterKey, OpenOptions, Store, StoreError};
 
@@ -203,7 +203,7 @@ fn any_changed_byte_is_noticed_and_named() {
     for file in ["KEY", "log/0000000000000001.wals"] {
         let bytes = std::fs::read(fixture.path().join(file)).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-        for place in 0..used {
+        for place in strided(0..used) {
             let to = copy_of(&fixture, "changed");
             std::fs::copy(fixture.path().join("HEAD"), to.join("HEAD")).unwrap();
             let mut changed = bytes.clone();

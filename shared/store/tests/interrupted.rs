@@ -82,9 +82,7 @@ fn visible(store: &Arc<Store>) -> Vec<(String, Vec<u8>)> {
 
 /// Returns the calls to interrupt. The seed selects the first one.
 fn calls() -> impl Iterator<Item = u64> {
-    let number = |name, default| std::env::var(name).map_or(default, |value| value.parse().expect("a number"));
-    let stride = number("MANIAC_STRIDE", 9);
-    (1 + number("MANIAC_SEED", 0) % stride..).step_by(stride as usize)
+    crate::common::strided(1..)
 }
 
 /// Interrupts `what` at each of its calls. `before` may change anything but what is shown.

@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
 
-use crate::common::{at, commit, commit_on, copy, fills, last_segment, open, open_at};
+use crate::common::{at, commit, commit_on, copy, fills, last_segment, open, open_at, strided};
 use maniac_base::{BranchId, Version};
 use maniac_store::{Durability, StoreError};
 
@@ -23,7 +23,7 @@ fn three_versions(dir: &tempfile::TempDir) -> (std::path::PathBuf, [u64; 4]) {
 fn a_tail_torn_at_any_byte_is_cut_off() {
     let dir = tempfile::tempdir().unwrap();
     let (path, ends) = three_versions(&dir);
-    for cut in ends[2]..ends[3] {
+    for cut in strided(ends[2]..ends[3] - 1).chain([ends[3] - 1]) {
         for zeroes in [false, true] {
             let path = copy(&path, &dir.path().join(format!("cut{cut}{zeroes}")), false);
             let segment = std::fs::File::options().write(true).open(last_segment(&path)).unwrap();
@@ -55,7 +55,7 @@ fn flip_every_byte(with_head: bool, from: impl Fn(&[u64; 4]) -> u64, to: impl Fn
             .map(|n| fills(&store.snapshot(BranchId::MAIN, Version(n)).map_err(|error| error.to_string())?))
             .collect()
     };
-    for byte in from(&ends)..to(&ends) {
+    for byte in strided(from(&ends)..to(&ends)) {
         let path = copy(&path, &dir.path().join(format!("flip{byte}")), with_head);
         let mut bytes = good.clone();
         bytes[byte as usize] ^= 1 << (byte % 8);

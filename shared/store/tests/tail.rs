@@ -50,10 +50,6 @@ impl Cluster for Leader {
     fn read_within(&self, _: &Arc<Store>, _: Duration) -> Result<(), StoreError> {
         Ok(())
     }
-
-    fn stand_by(&self, _: &Arc<Store>) -> Result<(), StoreError> {
-        Ok(())
-    }
 }
 
 /// A node with one page of zeroes.

@@ -50,6 +50,7 @@ impl Location {
         };
         let options = object.map_or_else(|| options.to_owned(), |object| Value::Object(object).to_string());
         let bucket = Bucket::open(&url, &options)?;
+        bucket.require_conditions("an origin")?;
         if !options.is_empty() {
             GIVEN_OPTIONS.lock().insert(bucket.url().to_owned(), options);
         }
@@ -73,6 +74,7 @@ impl Location {
         let url = url.unwrap_or_default();
         let given = GIVEN_OPTIONS.lock().get(url).cloned();
         let bucket = Bucket::open(url, given.as_deref().or(options).unwrap_or_default())?;
+        bucket.require_conditions("an origin")?;
         Ok(Location { bucket, keyfile: keyfile.map(str::to_owned) })
     }
 

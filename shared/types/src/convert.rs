@@ -120,6 +120,7 @@ fn fit_rare<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> 
         (T::Uuid, Value::Blob(bytes)) => Cell::Wide(i128::from_be_bytes(bytes.as_ref().try_into().ok()?)),
         (T::Uuid, Value::Text(text)) => Cell::Wide(uuid(text)?),
         (T::Timestamp, Value::Integer(_) | Value::Real(_)) => Cell::Integer(time::timestamp_of_number(number(value)?)?),
+        (T::CoreDataTime, _) => Cell::Integer(time::timestamp_of_core_data(number(value)?)?),
         (T::Date, Value::Integer(_) | Value::Real(_)) => Cell::Integer(time::date_of_number(number(value)?)?),
         (T::Time, Value::Text(text)) => Cell::Integer(time::time(std::str::from_utf8(text).ok()?)?),
         (T::Json, Value::Text(text)) if is_json(std::str::from_utf8(text).ok()?) => Cell::Bytes(text),
@@ -179,7 +180,7 @@ pub fn cast_text(value: &Value<'_>, column: ColumnType) -> Option<String> {
         },
         (Cell::Wide(bits), _) if column == ColumnType::Uuid => format!("{bits:032x}"),
         // DuckDB ignores the offset when it casts text to TIMESTAMP.
-        (Cell::Integer(micros), _) if column == ColumnType::Timestamp => time::timestamp_text(micros)?,
+        (Cell::Integer(micros), _) if column.physical() == ColumnType::Timestamp => time::timestamp_text(micros)?,
         (Cell::Integer(days), _) if column == ColumnType::Date => time::date_text(days)?,
         (Cell::Integer(micros), _) if column == ColumnType::Time => time::time_text(micros),
         (_, Value::Text(text)) => String::from_utf8_lossy(text).into_owned(),

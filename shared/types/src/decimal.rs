@@ -4,7 +4,7 @@
 use maniac_base::Value;
 
 /// The number of significant digits with which SQLite prints a REAL.
-pub const DISPLAYED_DIGITS: usize = 15;
+const DISPLAYED_DIGITS: usize = 15;
 /// The number of digits to which a REAL is expanded before it is rounded.
 const WRITTEN: usize = 26;
 

@@ -47,6 +47,8 @@ pub enum ColumnType {
     Date,
     Time,
     Timestamp,
+    /// A TIMESTAMP whose numbers are seconds since 2001-01-01 UTC, as in Foundation's `NSDate`.
+    CoreDataTime,
     Uuid,
     Json,
     /// A list, because DuckLake and Iceberg have no arrays of a fixed size.
@@ -54,6 +56,9 @@ pub enum ColumnType {
 }
 
 impl ColumnType {
+    /// The declaration and the label of [`ColumnType::CoreDataTime`].
+    pub const CORE_DATA_TIME: &str = "CORE DATA TIMESTAMP";
+
     /// Returns the type for a declaration. Well-known names are matched first, and then SQLite's
     /// affinity rules apply (datatype3.html, section 3.1). An unknown name, such as `STRING`, gives
     /// `Untyped`, as no name does.
@@ -72,6 +77,7 @@ impl ColumnType {
             "DATE" => return ColumnType::Date,
             "TIME" => return ColumnType::Time,
             "DATETIME" | "TIMESTAMP" => return ColumnType::Timestamp,
+            Self::CORE_DATA_TIME => return ColumnType::CoreDataTime,
             "JSON" | "JSONB" => return ColumnType::Json,
             "BINARY" | "VARBINARY" | "BYTEA" => return ColumnType::Blob,
             _ if GEOMETRIES.contains(&name.strip_prefix("MULTI").unwrap_or(name)) => return ColumnType::Wkb,
@@ -98,6 +104,7 @@ impl ColumnType {
         match self {
             ColumnType::Untyped => ColumnType::Varchar,
             ColumnType::Wkb => ColumnType::Blob,
+            ColumnType::CoreDataTime => ColumnType::Timestamp,
             other => other,
         }
     }
@@ -107,8 +114,20 @@ impl ColumnType {
         match self {
             ColumnType::Untyped => "ANY".into(),
             ColumnType::Wkb => "WKB".into(),
+            ColumnType::CoreDataTime => Self::CORE_DATA_TIME.into(),
             other => other.to_string(),
         }
+    }
+
+    /// Returns true for the types whose values are numbers in SQLite.
+    pub fn is_number(self) -> bool {
+        use ColumnType as T;
+        matches!(self, T::Boolean | T::BigInt | T::HugeInt | T::Double | T::Decimal { .. })
+    }
+
+    /// Returns true for the types that read a number as a point in time.
+    pub fn is_temporal(self) -> bool {
+        matches!(self.physical(), ColumnType::Date | ColumnType::Timestamp)
     }
 
     /// Returns true if distinct SQLite values always remain distinct in this type.
@@ -144,7 +163,7 @@ impl fmt::Display for ColumnType {
             ColumnType::Blob | ColumnType::Wkb => f.write_str("BLOB"),
             ColumnType::Date => f.write_str("DATE"),
             ColumnType::Time => f.write_str("TIME"),
-            ColumnType::Timestamp => f.write_str("TIMESTAMP"),
+            ColumnType::Timestamp | ColumnType::CoreDataTime => f.write_str("TIMESTAMP"),
             ColumnType::Uuid => f.write_str("UUID"),
             ColumnType::Json => f.write_str("JSON"),
             ColumnType::Vector(Element::Float) => f.write_str("FLOAT[]"),
@@ -170,6 +189,7 @@ impl FromStr for ColumnType {
             "DATE" => ColumnType::Date,
             "TIME" => ColumnType::Time,
             "TIMESTAMP" => ColumnType::Timestamp,
+            Self::CORE_DATA_TIME => ColumnType::CoreDataTime,
             "UUID" => ColumnType::Uuid,
             "JSON" => ColumnType::Json,
             "FLOAT[]" => ColumnType::Vector(Element::Float),

@@ -186,6 +186,11 @@ impl<'a> Publisher<'a> {
     fn wait(&mut self) -> Result {
         loop {
             signals::check()?;
+            // SQLite has resolved the links in the path, so the connection cannot notice this.
+            if self.args.store.canonicalize().is_ok_and(|path| path.is_dir() && path != self.store) {
+                let message = format!("{} now leads to another store: open it again", self.args.store.display());
+                return Err(Failure::new(Kind::NotFound, message));
+            }
             let explain = |error| self.session.explain(error);
             let statement = self.session.connection().prepare_cached("SELECT maniac_wait_commit(?, '1 second')");
             let head: i64 =

@@ -13,7 +13,7 @@ use super::destination::Destination;
 use super::progress::{Counters, Progress};
 use super::publisher::Publisher;
 use crate::args::{EVENT_FORMATS, MISMATCH_POLICIES, Publish, REPLACEMENTS, SNAPSHOT_MODES, TIME_UNITS};
-use crate::context::{Context, Session};
+use crate::context::{Context, Session, source_name};
 use crate::failure::{Failure, Result};
 use crate::monitoring::location;
 use crate::signals;
@@ -64,7 +64,9 @@ impl PublishConfig {
         if self.keyfile.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
             return Err("has an empty `keyfile`".into());
         }
-        for relative in self.keyfile.iter_mut().chain([&mut self.store]) {
+        let kind =
+            source_name(&self.store).map_err(|failure| format!("has an invalid `store`: {}", failure.message))?.kind;
+        for relative in self.keyfile.iter_mut().chain((!kind.is_remote()).then_some(&mut self.store)) {
             *relative = directory.join(&*relative);
         }
         let destination = match Destination::parse(&self.url) {

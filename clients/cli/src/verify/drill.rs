@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 
 use crate::args::Verify;
 use crate::config::Config;
-use crate::context::{Context, Session, is_url, utf8};
+use crate::context::{Context, Session, source_name, utf8};
 use crate::failure::{Failure, FailureKind, Result};
 use crate::maintenance::describe;
 use crate::mirror::{self, Mirror, MirrorSettings, literal};
 use crate::output::text;
-use crate::ownership::repair_bucket;
+use crate::ownership::verify_bucket;
 use crate::service::Service;
 use crate::signals;
 
@@ -32,8 +32,11 @@ pub fn run(context: &Context, args: &Verify) -> Result {
     let mut drill = Drill::new(args.directory.as_deref().or(configured));
     if let Some(config) = &config {
         drill.configuration(context, config);
-    } else if is_url(utf8(&args.store)?) {
-        return Err(Failure::new(Kind::Input, "a bucket is compared with its source: name the file or the store"));
+    } else if source_name(&args.store)?.kind.is_remote() {
+        return Err(Failure::new(
+            Kind::Input,
+            "a bucket is compared with its source, and a cluster on its nodes: name the file or the store",
+        ));
     } else {
         let store = context.locate(&args.store)?;
         drill.attempt(|drill| drill.store(context, store.path()));
@@ -99,13 +102,25 @@ impl<'a> Drill<'a> {
     /// Returns true if the store has a bucket.
     fn store(&mut self, context: &Context, store: &Path) -> Result<bool> {
         let session = Session::new(context.locate(store)?.branch("main")?);
-        let has_bucket = !describe(&session, store)?.remote.is_null();
+        let status = describe(&session, store)?;
+        let has_bucket = !status.remote.is_null();
+        // In a cluster, only the leader's process may write to the bucket, and it verifies daily.
+        if has_bucket
+            && status.cluster.is_empty()
+            && let Some(repair) = verify_bucket(&session, true)?
+        {
+            return Err(Failure::new(FailureKind::Problem, repair));
+        }
         if has_bucket {
             session.wait_for_upload()?;
         }
         let result = match session.json("SELECT maniac_verify(?)", [self.directory.map(utf8).transpose()?]) {
             Err(failure) if has_bucket && failure.is(Kind::Corrupt) => {
-                return Err(Failure::new(failure.kind, format!("{}; {}", failure.message, repair_bucket(&session))));
+                let outcome = match verify_bucket(&session, false) {
+                    Ok(repair) => repair.unwrap_or_else(|| "the bucket's objects are intact".to_owned()),
+                    Err(failure) => format!("the bucket cannot be repaired: {}", failure.message),
+                };
+                return Err(Failure::new(failure.kind, format!("{}; {outcome}", failure.message)));
             }
             result => result?,
         };

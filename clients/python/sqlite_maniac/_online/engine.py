@@ -6,6 +6,7 @@ import contextlib
 import contextvars
 import fcntl
 import os
+import re
 import sqlite3
 from collections.abc import Callable, Iterator
 
@@ -21,7 +22,7 @@ class Engine:
     def __init__(self, db: sqlite3.Connection, tool: str, step: str) -> None:
         self._db, self._prefix = db, f"{tool}/"
         ((self._branch,),) = query(db, "SELECT maniac_branch()")
-        # All branches share the names of migrations.
+        # The tool decides whether a step is due, so a fork must not match its parent's migration.
         scope = "" if self._branch == "main" else f"{self._branch}/"
         self.name = self._prefix + scope + step
 
@@ -56,7 +57,7 @@ class Engine:
         self.drop()
         try:
             self._start(draft)
-            check(f"maniac/migration/{self.name}")
+            check(self._work_branch())
             draft.check_origin()
             self.drop_others()
             query(self._db, "SELECT maniac_migration_cutover(?)", self.name)
@@ -92,6 +93,12 @@ class Engine:
             statement, separator, reason = str(error).removeprefix("maniac: input: ").rpartition(" cannot run online: ")
             # Further sentences advise the authors of scripts.
             raise NeedsDatabase(statement + separator + reason.split(". ")[0]) from error
+
+    def _work_branch(self) -> str:
+        """Returns the branch with the script's result, whose name may include the source's id."""
+        pattern = re.compile(rf"maniac/(\d+/)?migration/{re.escape(self.name)}")
+        children = query(self._db, "SELECT name FROM maniac_branches WHERE parent = ?", self._branch)
+        return next(name for (name,) in children if pattern.fullmatch(name))
 
     def _errors(self) -> dict[str, str | None]:
         """Returns all migrations of the tool on this branch, each with its error."""

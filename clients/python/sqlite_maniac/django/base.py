@@ -1,6 +1,7 @@
 """Django's SQLite backend on a store.
 
-OPTIONS also takes `branch`, `at`, `keyfile`, `mode`, `analytics` and `online_migrations`.
+OPTIONS also takes `branch`, `at`, `keyfile`, `mode`, `maniac_read`, `analytics` and
+`online_migrations`.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import os
 import shutil
 import sys
+import urllib.parse
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
@@ -17,12 +19,14 @@ from django.db.backends.sqlite3 import base, client, creation
 import sqlite_maniac
 from sqlite_maniac.django._time_zones import transitions
 
-_STORE_OPTIONS = ("branch", "at", "keyfile", "mode")
+_STORE_OPTIONS = ("branch", "at", "keyfile", "mode", "maniac_read")
 
 
 def _uri(settings: dict[str, Any]) -> str:
     options = {name: value for name, value in settings["OPTIONS"].items() if name in _STORE_OPTIONS}
-    return sqlite_maniac.uri(settings["NAME"], **options)
+    # In a cluster, the next request of a session may reach another node. A bucket has its own default.
+    level = options.pop("maniac_read", None if "://" in os.fspath(settings["NAME"]) else "linearizable")
+    return sqlite_maniac.uri(settings["NAME"], **options) + (f"&maniac_read={urllib.parse.quote(level)}" if level else "")
 
 
 class DatabaseCreation(creation.DatabaseCreation):

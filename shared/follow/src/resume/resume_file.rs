@@ -15,7 +15,7 @@ use crate::resume::baseline::{Baseline, CommonPages, FileStamp};
 use crate::structure::Structure;
 
 const NAME: &str = "RESUME";
-const FORMAT: u64 = 1;
+const FORMAT: u64 = 2;
 const HOUR_MS: i64 = 3_600_000;
 /// A baseline expires, because short-lived processes never finish a background comparison.
 const MAX_AGE_HOURS: u64 = 24;

@@ -71,7 +71,7 @@ pub fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError>
     if offset != header.parts_start() {
         return Ok(Checked::Corrupt);
     }
-    let mut piece = vec![0; BUFFER_BYTES];
+    let mut piece = vec![0; header.length.min(BUFFER_BYTES as u64) as usize];
     while offset < header.body_end() {
         let piece = &mut piece[..(header.body_end() - offset).min(BUFFER_BYTES as u64) as usize];
         read(offset, piece)?;

@@ -18,7 +18,7 @@ use crate::key::{self, Keys};
 use crate::lock::{LockFile, LockName};
 use crate::log::Log;
 use crate::recover::open_head;
-use crate::replica_state::ReplicaState;
+use crate::replica_state::{ReplicaState, joining_path};
 use crate::segment::{self, Segment};
 use crate::sync::Syncer;
 use crate::tail::Tail;
@@ -88,8 +88,9 @@ impl Log {
             return Err(LogError::corrupt(&path.join("KEY"), 8, "the file belongs to another store"));
         }
         let head = open_head(&disk, &path, first.store, lock.as_ref(), &claims, data_keys)?;
-        if lock.is_some() && !head.is_replica() && ReplicaState::is_at(&*disk, &path) {
-            // A process was killed between writing `RAFT` and updating `HEAD`.
+        let is_joining = || head.written() == Version(0) && disk.stat(&joining_path(&path)).is_ok();
+        // A process may have been killed between writing `RAFT` and updating `HEAD`.
+        if lock.is_some() && !head.is_replica() && (ReplicaState::is_at(&*disk, &path) || is_joining()) {
             head.set_replica();
         }
         let dir = segment::log_dir(&path);
@@ -129,6 +130,14 @@ impl Log {
             self.head.set_replica();
             replaced.map(|()| true)
         })
+    }
+
+    /// Returns the id of the master key as text, or `None` if the log is not encrypted.
+    ///
+    /// # Errors
+    /// Fails if the file `KEY` cannot be read.
+    pub fn master_key_id(&self) -> Result<Option<String>, LogError> {
+        key::master_id(&**self.disk(), self.path())
     }
 
     /// Checks the key of another connection to this open log.

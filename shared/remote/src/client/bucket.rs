@@ -24,7 +24,7 @@ use crate::client::location::{self, FetchMode, RemoteLocation};
 use crate::client::runtime::sync_await;
 use crate::client::seek_table::SeekTable;
 use crate::client::transport::CONCURRENT_PARTS;
-use crate::error::{RemoteError, lacks_bucket, reason};
+use crate::error::{RemoteError, is_unsupported, lacks_bucket, reason};
 use crate::files::host_disk;
 use crate::format::Encoding;
 
@@ -128,6 +128,20 @@ impl Bucket {
         self.location.fetch_mode
     }
 
+    /// Returns the option `single_writer`.
+    pub fn has_single_writer(&self) -> bool {
+        self.location.has_single_writer
+    }
+
+    /// Fails with `BadOptions` if the option `single_writer` rules out a `feature` with several writers.
+    pub fn require_conditions(&self, feature: &str) -> Result<(), RemoteError> {
+        if !self.has_single_writer() {
+            return Ok(());
+        }
+        let reason = format!("{feature} needs conditional writes, which single_writer turns off");
+        Err(RemoteError::BadOptions { url: self.url.clone(), reason })
+    }
+
     /// Returns the options as JSON, without secrets.
     pub fn public_options(&self) -> &str {
         &self.location.public_options
@@ -162,6 +176,7 @@ impl Bucket {
     fn failed(&self, action: &str, name: &str, error: &Error) -> RemoteError {
         let kind = match error {
             Error::NotFound { .. } if !lacks_bucket(error) => Kind::NotFound,
+            _ if is_unsupported(error) => Kind::Input,
             _ => Kind::Unavailable,
         };
         let action = format!("{action} {name}").trim_end().to_owned();
@@ -437,7 +452,7 @@ impl Bucket {
     }
 
     /// Replaces an object if it still has the version `seen` (compare-and-swap). Returns the new
-    /// version, or `None` if the condition failed.
+    /// version, or `None` if the condition failed. With `single_writer`, that is not atomic.
     pub fn swap(
         &self,
         name: &str,
@@ -452,10 +467,11 @@ impl Bucket {
             None => PutMode::Create,
         };
         let payload = PutPayload::from(bytes);
-        let folder = self.location.folder.clone();
+        let (folder, has_single_writer) = (self.location.folder.clone(), self.has_single_writer());
         let write = async move {
             match folder {
                 Some(folder) => swap_file(&*storage, &folder, &path, mode, payload).await,
+                None if has_single_writer => compare_and_put(&*storage, &path, mode, payload).await,
                 None => storage.put_opts(&path, payload, PutOptions::from(mode)).await,
             }
         };
@@ -536,6 +552,28 @@ impl Drop for MultipartUpload {
 impl ObjectVersion {
     /// The version of an object that does not exist.
     pub const ABSENT: ObjectVersion = ObjectVersion(None);
+
+    /// Returns true if the server has given the object a version id.
+    pub(crate) fn has_id(&self) -> bool {
+        self.0.as_ref().and_then(|seen| seen.version.as_deref()).is_some_and(|id| !["", "null"].contains(&id))
+    }
+}
+
+/// Checks a condition with a request of its own. A write between the two requests goes unnoticed.
+async fn compare_and_put(
+    storage: &dyn ObjectStore,
+    path: &Path,
+    mode: PutMode,
+    payload: PutPayload,
+) -> object_store::Result<object_store::PutResult> {
+    match (storage.head(path).await, mode) {
+        (Err(Error::NotFound { .. }), PutMode::Create) => storage.put(path, payload).await,
+        (Ok(found), PutMode::Update(expected)) if found.e_tag == expected.e_tag => storage.put(path, payload).await,
+        (Ok(_) | Err(Error::NotFound { .. }), _) => {
+            Err(Error::Precondition { path: path.to_string(), source: "another writer has replaced it".into() })
+        }
+        (Err(error), _) => Err(error),
+    }
 }
 
 /// Implements compare-and-swap for a `file://` bucket, by means of a lock file.

@@ -55,6 +55,8 @@ pub struct RemoteLocation {
     /// The time without a renewal after which another instance may take the lease.
     pub lease_timeout: Duration,
     pub fetch_mode: FetchMode,
+    /// True if the operator has declared that only one instance writes, so writes have no conditions.
+    pub has_single_writer: bool,
     /// The options as JSON, without secrets, so that they may be stored.
     pub public_options: String,
 }
@@ -96,7 +98,7 @@ fn parse_with(text: &str, json: &str, activity: Arc<Activity>) -> Result<RemoteL
     let bad = |reason: &str| RemoteError::BadUrl { url: without_secrets(text), reason: reason.to_owned() };
     let bad_options = |reason: String| RemoteError::BadOptions { url: without_secrets(text), reason };
     let mut options = object(json).map_err(bad_options)?;
-    integrity_check(options.remove(INTEGRITY_CHECK)).map_err(bad_options)?;
+    take_flag(&mut options, INTEGRITY_CHECK).map_err(bad_options)?;
     let public: Map<String, Value> = options
         .iter()
         .filter(|(name, value)| !is_secret(name, value))
@@ -107,6 +109,7 @@ fn parse_with(text: &str, json: &str, activity: Arc<Activity>) -> Result<RemoteL
     let lease_timeout = options.remove("lease_timeout").map_or(Ok(DEFAULT_LEASE_TIMEOUT), |text| {
         duration::parse_option("lease_timeout", &text, Duration::from_secs(1)).map_err(bad_options)
     })?;
+    let has_single_writer = take_flag(&mut options, "single_writer").map_err(bad_options)?;
     let fetch_mode = match options.remove("fetch").as_deref() {
         None | Some("now") => FetchMode::Now,
         Some("background") => FetchMode::Background,
@@ -177,7 +180,18 @@ fn parse_with(text: &str, json: &str, activity: Arc<Activity>) -> Result<RemoteL
     let storage = Mutex::new(built.map_err(|error| bad(&reason(&error)))?);
     let client = Arc::new(Client { storage, url: text.to_owned(), options: json.to_owned() });
     let public_options = if public.is_empty() { String::new() } else { Value::Object(public).to_string() };
-    Ok(RemoteLocation { client, activity, prefix, folder, server, interval, lease_timeout, fetch_mode, public_options })
+    Ok(RemoteLocation {
+        client,
+        activity,
+        prefix,
+        folder,
+        server,
+        interval,
+        lease_timeout,
+        fetch_mode,
+        has_single_writer,
+        public_options,
+    })
 }
 
 /// Returns the `file://` URL of an absolute path.
@@ -224,15 +238,15 @@ fn without_secrets(url: &str) -> String {
 
 const INTEGRITY_CHECK: &str = "integrity_check";
 
-fn integrity_check(value: Option<String>) -> Result<bool, String> {
-    value.map_or(Ok(false), |value| {
-        value.parse().map_err(|_| format!("{INTEGRITY_CHECK} must be true or false, not \"{value}\""))
-    })
+fn take_flag(options: &mut BTreeMap<String, String>, name: &str) -> Result<bool, String> {
+    options
+        .remove(name)
+        .map_or(Ok(false), |value| value.parse().map_err(|_| format!("{name} must be true or false, not \"{value}\"")))
 }
 
 /// Returns true if the JSON options ask the host to run an integrity check after a restore.
 pub fn asks_for_integrity_check(options: &str) -> bool {
-    object(options).and_then(|mut options| integrity_check(options.remove(INTEGRITY_CHECK))) == Ok(true)
+    object(options).and_then(|mut options| take_flag(&mut options, INTEGRITY_CHECK)) == Ok(true)
 }
 
 /// Parses the JSON options into a map.

@@ -1,48 +1,76 @@
-//! Tests that a server implements conditional writes and range reads, on a temporary object.
+//! Tests that a server implements what uploads need, on a temporary object.
 //!
 //! A server that ignores the conditions would let two writers overwrite each other's commits.
+
+use maniac_base::Kind;
 
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::error::RemoteError;
 
-/// Fails with `BadUrl` if the server ignores a condition or a range.
-pub fn probe(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+const FOLDER: &str = "probe";
+const UPGRADE: &str = "Upgrade the server, or use another one";
+const SINGLE_WRITER: &str = "Use another server, or set the bucket's option {\"single_writer\": true}. With that option, \
+                             two instances that run at once can overwrite each other's commits and corrupt the backup";
+const VERSIONED: &str = "the bucket has versioning, so each upload and each renewal of the lease leaves a noncurrent \
+                         version. Turn versioning off, or expire those versions with a lifecycle rule";
+
+/// Tests writes, their conditions, range reads and listings. Returns warnings.
+///
+/// # Errors
+/// `BadUrl` if the server lacks one of these features, and `Storage` if a request fails.
+pub fn probe(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Vec<String>, RemoteError> {
     // In a folder, Maniac implements the conditions itself.
     if bucket.folder().is_some() {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    let name = format!("probe/{:016x}", bucket.disk().random().unwrap_or_default() as u64);
+    let name = format!("{FOLDER}/{:016x}", bucket.disk().random().unwrap_or_default() as u64);
     bucket.put(&name, b"first".to_vec(), should_continue)?;
-    let defect = find_defect(bucket, &name, should_continue);
+    let checked = check_requests(bucket, &name, should_continue);
     // The credentials need not allow deletes.
-    if let Err(error) = bucket.delete(&name, should_continue) {
-        tracing::debug!(%error, "cannot delete the probe object");
-    }
-    defect?.map_or(Ok(()), |defect| {
-        let reason = format!("the server {defect}. Upgrade the server, or use another one");
-        Err(RemoteError::BadUrl { url: bucket.url().to_owned(), reason })
-    })
+    let undeleted = bucket.delete(&name, should_continue).err();
+    // Google Cloud Storage numbers the generations of an object even if it keeps only one.
+    let is_versioned = checked?.has_id() && !bucket.url().starts_with("gs:");
+    let warnings = undeleted.map(|error| format!("expired history will stay in the bucket: {error}")).into_iter();
+    Ok(warnings.chain(is_versioned.then(|| VERSIONED.to_owned())).collect())
 }
 
-fn find_defect(
+/// Returns the first version of the object.
+fn check_requests(
     bucket: &Bucket,
     name: &str,
     should_continue: ShouldContinue<'_>,
-) -> Result<Option<&'static str>, RemoteError> {
-    let Some((_, stale)) = bucket.get(name, should_continue)? else {
-        return Ok(Some("does not return an object that was just written"));
+) -> Result<ObjectVersion, RemoteError> {
+    let defect = |defect: &str, remedy: &str| RemoteError::BadUrl {
+        url: bucket.url().to_owned(),
+        reason: format!("the server {defect}. {remedy}"),
     };
-    bucket.put(name, b"second".to_vec(), should_continue)?;
-    for (condition, defect) in [
-        (stale, "ignores If-Match, so two writers could overwrite each other's commits"),
-        (ObjectVersion::ABSENT, "ignores If-None-Match, so two writers could overwrite each other's commits"),
-    ] {
-        if bucket.swap(name, &condition, b"second".to_vec(), should_continue)?.is_some() {
-            return Ok(Some(defect));
-        }
+    let read = || {
+        let found = bucket.get(name, should_continue)?;
+        found.ok_or_else(|| defect("does not return an object that was just written", UPGRADE))
+    };
+    let remedy = if bucket.has_single_writer() { UPGRADE } else { SINGLE_WRITER };
+    let swaps = |seen: &ObjectVersion| match bucket.swap(name, seen, b"second".to_vec(), should_continue) {
+        Err(error) if error.kind() == Kind::Input => Err(defect("does not implement conditional writes", remedy)),
+        swapped => swapped.map(|version| version.is_some()),
+    };
+    let (_, first) = read()?;
+    // If a response is lost, the retry fails its condition although the write has succeeded.
+    // A server may also reject a condition once, when it is under load.
+    if !swaps(&first)? && !swaps(&first)? && read()?.0 != b"second"[..] {
+        return Err(defect("rejects a write whose condition holds", remedy));
+    } else if swaps(&first)? {
+        return Err(defect(
+            if bucket.has_single_writer() { "has no usable ETags" } else { "ignores If-Match" },
+            remedy,
+        ));
+    } else if swaps(&ObjectVersion::ABSENT)? {
+        return Err(defect("ignores If-None-Match", remedy));
+    } else if bucket.get_range(name, 1..4, should_continue)? != b"eco"[..] {
+        return Err(defect("returns wrong bytes for a range", UPGRADE));
+    } else if !bucket.below(FOLDER).list(should_continue)?.iter().any(|object| name.ends_with(&object.name)) {
+        return Err(defect("does not list an object that was just written", UPGRADE));
     }
-    let range = bucket.get_range(name, 1..4, should_continue)?;
-    Ok((range != b"eco"[..]).then_some("returns wrong bytes for a range"))
+    Ok(first)
 }
 
 /// Returns true if the prefix has the continuous backup of a store.

@@ -17,6 +17,9 @@ use object_store::client::{
 };
 use object_store::{Certificate, ClientConfigKey, ClientOptions};
 use parking_lot::Mutex;
+use reqwest::StatusCode;
+
+use crate::error::NOT_IMPLEMENTED;
 
 /// The number of parts of an object that are uploaded at once, and share the link.
 pub const CONCURRENT_PARTS: usize = 4;
@@ -154,7 +157,16 @@ impl HttpService for Client {
         let timeout = if completes_multipart { COMPLETE_MULTIPART_TIMEOUT } else { self.timeout };
         let _request = self.activity.start(bytes);
         let first_byte = timeout.saturating_add(max_transfer_time(bytes * CONCURRENT_PARTS));
-        let response = within(first_byte, self.inner.execute(request)).await?.map_err(retry_if_closed)?;
+        let is_range = request.headers().contains_key("range");
+        let mut response = within(first_byte, self.inner.execute(request)).await?.map_err(retry_if_closed)?;
+        // See findings/rclone-answers-a-range-with-200.sh. `object_store` checks the range itself.
+        if is_range && response.status() == StatusCode::OK && response.headers().contains_key("content-range") {
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        }
+        // `object_store` would retry this status like any other server error.
+        if response.status() == StatusCode::NOT_IMPLEMENTED {
+            return Err(HttpError::new_boxed(HttpErrorKind::Unknown, NOT_IMPLEMENTED.into()));
+        }
         // S3 answers an expired token with 400.
         self.activity.0.lock().is_rejected |= [400, 401, 403].contains(&response.status().as_u16());
         // A server that keeps answering with errors makes no progress.

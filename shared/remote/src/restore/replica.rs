@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
-use maniac_base::{Kind, Version, checksum};
+use maniac_base::{Kind, SourceName, Version, checksum};
 use maniac_disk::threads;
 use maniac_disk::{Disk, Locks, Open};
 use maniac_log::{LogError, Segment};
@@ -39,11 +39,6 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The number of checkpoints kept. A process that is opening the store may still use the older one.
 const CHECKPOINTS: usize = 2;
 
-/// Returns true if `name` is a bucket URL rather than a path.
-pub fn is_url(name: &str) -> bool {
-    ["s3://", "gs://", "az://", "file://"].iter().any(|scheme| name.starts_with(scheme))
-}
-
 /// The buckets that this process follows, by their URLs.
 static FOLLOWED: LazyLock<Mutex<BTreeMap<String, Weak<Store>>>> = LazyLock::new(Mutex::default);
 
@@ -55,8 +50,13 @@ static FOLLOWED: LazyLock<Mutex<BTreeMap<String, Weak<Store>>>> = LazyLock::new(
 /// cache cannot be written.
 pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     let location = url.trim_end_matches('/');
-    let (url, cache_dir) = location.split_once("?cache_dir=").unwrap_or((location, ""));
-    let url = url.trim_end_matches('/');
+    let SourceName { location: url, settings, .. } =
+        SourceName::parse(location).map_err(|reason| RemoteError::Refused { reason })?;
+    if let Some((name, _)) = settings.iter().find(|(name, _)| name != "cache_dir") {
+        let reason = format!("the URL of a bucket has no setting {name}: it takes only cache_dir");
+        return Err(RemoteError::Refused { reason });
+    }
+    let cache_dir = settings.last().map_or("", |(_, path)| path);
     FOLLOWED.lock().retain(|_, store| store.strong_count() > 0);
     let followed = || {
         let state = FOLLOWED.lock().get(location).and_then(Weak::upgrade);
@@ -119,7 +119,7 @@ pub fn lock(disk: &dyn Disk, store: &Path) -> Result<Box<dyn Locks>, RemoteError
 pub fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, RemoteError> {
     let disk = bucket.disk();
     // An empty `cache_dir` has no absolute form, so it selects the default.
-    let given = std::path::absolute(&*percent_encoding::percent_decode_str(cache_dir).decode_utf8_lossy()).ok();
+    let given = std::path::absolute(cache_dir).ok();
     let cache = given.or_else(maniac_disk::os::cache_directory).unwrap_or_else(|| std::env::temp_dir().join("maniac"));
     files::create_directories(disk, &cache).map_err(|error| RemoteError::Storage {
         url: bucket.url().to_owned(),

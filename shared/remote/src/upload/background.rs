@@ -1,7 +1,7 @@
 //! Uploads each open store that has a bucket, in a thread that exists while the store has work.
 //!
 //! The `Task::Upload` file lock lets one process upload at a time. In a cluster the leader uploads,
-//! and the other nodes read its progress from the bucket.
+//! and the other nodes read its progress from the bucket. Processes that run no node do neither.
 //!
 //! The lock order is `Upload::uploader`, then `Task::Upload`, then `RUNNING`.
 
@@ -24,7 +24,7 @@ use crate::files::host_disk;
 use crate::lock::{lock, lock_task};
 use crate::upload::garbage::BucketGarbage;
 use crate::upload::uploader::{GRACE_MS, Uploader};
-use crate::upload::verify::Verification;
+use crate::upload::verify::{self, Depth, Verification, record_warnings};
 use crate::upload::watcher::{self, POLL_INTERVAL, Watched};
 
 /// The bounds of the exponential backoff after a failure.
@@ -40,6 +40,9 @@ const OTHER_PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 /// The interval at which a long upload saves the number of bytes that it has sent.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval of the bucket's verification by the wall clock, and its delay after a failed request.
+const VERIFY_INTERVAL_MS: i64 = 24 * VERIFY_RETRY_MS;
+const VERIFY_RETRY_MS: i64 = 60 * 60 * 1000;
 /// The name of the operation in an `Interrupted` error.
 const WAITING: &str = "waiting for an upload";
 
@@ -103,7 +106,7 @@ pub fn connect_bucket(
     replaces: bool,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
-    probe(&bucket, should_continue)?;
+    let warnings = probe(&bucket, should_continue)?;
     // Readers notice a replaced history by its new writer.
     let writer = match replaces {
         true => bucket.disk().random().map_err(io(store.path(), "find a random number for"))?,
@@ -119,8 +122,11 @@ pub fn connect_bucket(
         claimed => claimed?,
     }
     store.upload_state().set_remote(Some(&remote), None)?;
+    record_warnings(store, &warnings)?;
     drop(lock);
-    start_thread(store, remote, uploader, true);
+    if has_bucket_duty(store) {
+        start_thread(store, remote, uploader, true);
+    }
     Ok(())
 }
 
@@ -167,7 +173,7 @@ pub fn resume(store: &Arc<Store>) -> Result<(), RemoteError> {
 
 fn resume_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteError> {
     fetch_in_background(disk, store)?;
-    if !store.is_writable() || running(store).is_some() {
+    if !store.is_writable() || !has_bucket_duty(store) || running(store).is_some() {
         return Ok(());
     }
     let Some(remote) = store.upload_state().remote()? else { return Ok(()) };
@@ -217,7 +223,7 @@ fn start_thread(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces
 ///
 /// # Errors
 /// `NotUploaded` after `timeout`; the upload continues. `Refused` if uploads have stopped, or the
-/// bucket is known to be incomplete.
+/// bucket is known to be incomplete. `CorruptStore` if the commits fail their own checksums.
 pub fn wait(
     store: &Arc<Store>,
     version: Version,
@@ -239,6 +245,9 @@ pub fn wait(
         }
         if !should_continue() {
             return Err(RemoteError::Interrupted { what: "waiting for the bucket" });
+        }
+        if shipped.is_store_corrupt && shipped.failures > failures {
+            return Err(RemoteError::CorruptStore { reason: shipped.error.unwrap_or_default() });
         }
         let lacks_root = || running(store).is_some_and(|upload| upload.lacks_root.load(Acquire));
         if shipped.refused || shipped.failures > failures && lacks_root() {
@@ -289,17 +298,18 @@ pub fn collect_garbage(
     })
 }
 
-/// Downloads and checks every object that a restore may read, and uploads those again that are
+/// Probes the bucket, checks every object that a restore may read, and uploads those again that are
 /// missing or corrupt.
 ///
 /// # Errors
-/// `Corrupt` if the store cannot repair the bucket without discarding history.
-pub fn verify(store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<Verification, RemoteError> {
-    with_uploader(store, should_continue, |uploader| {
-        let verification = crate::upload::verify::verify(uploader, store, should_continue)?;
-        store.upload_state().set_progress(&UploadProgress { corruption: None, ..store.upload_state().progress()? })?;
-        Ok(verification)
-    })
+/// `Corrupt` if the store cannot repair the bucket without discarding history. `Fenced` or `Leased`
+/// if another instance owns the bucket.
+pub fn verify(
+    store: &Arc<Store>,
+    depth: Depth,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Verification, RemoteError> {
+    with_uploader(store, should_continue, |uploader| verify::verify(uploader, store, depth, should_continue))
 }
 
 /// Runs a maintenance task while no upload runs, and records the corruption that it reports.
@@ -310,15 +320,18 @@ pub fn with_uploader<T>(
 ) -> Result<T, RemoteError> {
     resume(store)?;
     let no_remote = || RemoteError::NoRemote { path: store.path().display().to_string() };
-    let upload = running(store).ok_or_else(no_remote)?;
     if store.is_replica() && !store.cluster_node().is_leader() {
         return Err(RemoteError::Refused {
             reason: "in a cluster the leader writes to the bucket: run this in the leader's process".into(),
         });
     }
+    let upload = running(store).ok_or_else(no_remote)?;
     let mut uploader = lock(&upload.uploader, WAITING, should_continue)?;
     let _lock = lock_task(uploader.bucket().disk(), store.path(), Task::Upload, WAITING, should_continue)?;
-    let result = task(&mut uploader);
+    record_corruption(store, task(&mut uploader))
+}
+
+fn record_corruption<T>(store: &Store, result: Result<T, RemoteError>) -> Result<T, RemoteError> {
     if let Err(error @ (RemoteError::Corrupt { .. } | RemoteError::Empty { .. })) = &result {
         store.upload_state().set_progress(&UploadProgress {
             corruption: Some(error.to_string()),
@@ -339,7 +352,7 @@ pub fn finish(store: &Arc<Store>) -> Result<(), RemoteError> {
 
 /// Like [`finish`], on the given disk.
 pub fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteError> {
-    if store.check_process().is_err() {
+    if store.check_process().is_err() || !has_bucket_duty(store) {
         return Ok(());
     }
     if !store.is_in_place() {
@@ -360,12 +373,8 @@ pub fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteE
     let head = store.head();
     resume_on(disk, store)?;
     let Some(upload) = running(store) else { return Ok(()) };
-    let has_other_leader = || {
-        let is_running = TaskLock::is_taken(upload.bucket.disk(), store.path(), Task::Node).unwrap_or(false);
-        is_running
-            && store.replication_target().read_within(Duration::ZERO).is_ok()
-            && !store.cluster_node().is_leader()
-    };
+    let has_other_leader =
+        || store.replication_target().read_within(Duration::ZERO).is_ok() && !store.cluster_node().is_leader();
     if !is_uploader(store) && (store.upload_state().progress()?.version >= head || has_other_leader()) {
         return Ok(());
     }
@@ -376,6 +385,11 @@ pub fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteE
         Err(error) if store.upload_state().progress()?.version < head => not_uploaded(store, head, error.to_string()),
         _ => Ok(()),
     }
+}
+
+/// Returns false for the store of a node that this process does not run.
+fn has_bucket_duty(store: &Store) -> bool {
+    !store.is_replica() || store.cluster_node().runs_here()
 }
 
 /// Returns true unless another node or process of a cluster is responsible for uploads.
@@ -401,7 +415,9 @@ impl Watched for Upload {
         *self.urgent.lock()
             || !self.is_registered()
             || state.remote().ok().flatten().as_ref() != Some(&self.remote)
-            || state.progress().ok().is_none_or(|progress| self.is_due(&store, &uploader, &progress))
+            || state.progress().ok().is_none_or(|progress| {
+                self.is_due(&store, &uploader, &progress) || self.is_verification_due(&store, &progress)
+            })
             || uploader.has_compaction_due(&store)
     }
 
@@ -433,8 +449,8 @@ impl Upload {
             if store.check_process().is_err() || !self.is_registered() {
                 break;
             }
-            // The directory may be moved back.
-            if !store.is_in_place() {
+            // The directory may be moved back, and the node may be started again.
+            if !store.is_in_place() || !has_bucket_duty(&store) {
                 drop(store);
                 self.sleep(POLL_INTERVAL);
                 continue;
@@ -455,6 +471,11 @@ impl Upload {
                     && let Err(error) = self.compact(&store, &mut uploader)
                 {
                     tracing::warn!(%error, "cannot compact the log in the bucket; the next upload retries");
+                }
+                if (sent.is_ok() || self.lacks_root.load(Acquire))
+                    && let Err(error) = self.verify_if_due(&store, &mut uploader)
+                {
+                    tracing::warn!(%error, "cannot record the verification of the bucket");
                 }
                 (sent, uploader.bucket().interval())
             };
@@ -506,7 +527,9 @@ impl Upload {
             match sent {
                 _ if shipped.version >= head || store.upload_state().remote()?.is_none() => return Ok(()),
                 Err(RemoteError::Interrupted { .. }) => return refused("the bucket does not answer"),
-                Err(error) if keeps_failing => return Err(error),
+                Err(error) if keeps_failing || shipped.is_store_corrupt || self.lacks_root.load(Acquire) => {
+                    return Err(error);
+                }
                 _ if shipped.refused || keeps_failing => return refused(&shipped.error.unwrap_or_default()),
                 Ok(false) => return refused("only the leader uploads, and this node cannot reach one"),
                 Ok(true) if progressed_at.elapsed() > OTHER_PROCESS_TIMEOUT => {
@@ -521,11 +544,42 @@ impl Upload {
         }
     }
 
+    fn allows_housekeeping(&self, store: &Store) -> bool {
+        // Only an upload reports a silent bucket.
+        let delays_upload = store.head() > *self.confirmed.lock() && self.bucket.is_silent_for(MAX_SILENCE);
+        self.is_registered() && self.draining.load(Acquire) == 0 && !delays_upload
+    }
+
+    fn is_verification_due(&self, store: &Store, progress: &UploadProgress) -> bool {
+        let is_old = self.bucket.disk().now_ms().abs_diff(progress.verified_ms) >= VERIFY_INTERVAL_MS as u64;
+        is_old && progress.version > Version(0) && !progress.refused && is_uploader(store)
+    }
+
+    /// Runs the daily verification, unless another process is uploading.
+    fn verify_if_due(&self, store: &Arc<Store>, uploader: &mut Uploader) -> Result<(), RemoteError> {
+        let (uploads, should_continue) = (store.upload_state(), || self.allows_housekeeping(store));
+        if !self.is_verification_due(store, &uploads.progress()?) || !should_continue() {
+            return Ok(());
+        }
+        let Some(_lock) = TaskLock::take(self.bucket.disk(), store.path(), Task::Upload)? else { return Ok(()) };
+        if uploads.remote()?.as_ref() != Some(&self.remote) {
+            return Ok(());
+        }
+        let delay_ms = match record_corruption(store, verify::verify(uploader, store, Depth::Quick, &should_continue)) {
+            Ok(_) => return Ok(()),
+            Err(_) if !should_continue() => return Ok(()),
+            Err(error) => {
+                record_warnings(store, &[format!("the daily verification has failed: {error}")])?;
+                if error.kind() == Kind::Corrupt { VERIFY_INTERVAL_MS } else { VERIFY_RETRY_MS }
+            }
+        };
+        let verified_ms = self.bucket.disk().now_ms() + delay_ms - VERIFY_INTERVAL_MS;
+        Ok(uploads.set_progress(&UploadProgress { verified_ms, ..uploads.progress()? })?)
+    }
+
     /// Replaces the pieces of one segment with its compressed file, unless another process is uploading.
     fn compact(&self, store: &Store, uploader: &mut Uploader) -> Result<(), RemoteError> {
-        // Only an upload reports a silent bucket.
-        let delays_upload = || store.head() > *self.confirmed.lock() && self.bucket.is_silent_for(MAX_SILENCE);
-        let should_continue = || self.is_registered() && self.draining.load(Acquire) == 0 && !delays_upload();
+        let should_continue = || self.allows_housekeeping(store);
         if !should_continue() || !is_uploader(store) || !uploader.has_compaction_due(store) {
             return Ok(());
         }
@@ -613,6 +667,8 @@ impl Upload {
             bytes: before.bytes + now.1 - bytes,
             foreign: if sent.is_ok() { uploader.foreign(store) } else { before.foreign },
             interval_ms: self.bucket.interval().as_millis() as u64,
+            verified_ms: if before.verified_ms == 0 { self.bucket.disk().now_ms() } else { before.verified_ms },
+            is_store_corrupt: false,
             ..before.clone()
         };
         self.failed.store(sent.is_err(), Release);
@@ -635,13 +691,13 @@ impl Upload {
                 let since_ms = before.orphans_ms;
                 let orphans_ms =
                     if writes { collect_orphans(since_ms, store, uploader, should_continue) } else { since_ms };
-                let error = uploader.gc_error().map(RemoteError::to_string);
                 store.upload_state().set_progress(&UploadProgress {
                     version,
                     segment,
                     offset,
                     time_ms,
-                    error,
+                    error: None,
+                    gc_error: uploader.gc_error().map(RemoteError::to_string),
                     orphans_ms,
                     ..totals
                 })?;
@@ -659,6 +715,8 @@ impl Upload {
                 store.upload_state().set_progress(&UploadProgress {
                     failures,
                     refused,
+                    // A concurrent checkpoint or key rotation can cause such an error once.
+                    is_store_corrupt: error.is_local_loss() && text == before.error,
                     error: text,
                     orphans_ms,
                     ..totals

@@ -70,6 +70,10 @@ impl CheckpointSender {
         }
         self.failures = 0;
         store.upload_state().clear_rebase_directory();
+        let new = Vec::from_iter(own.new.iter().map(|(number, ..)| *number));
+        if !store.replication_source().check_checkpoint(files.version, &new, should_continue)? {
+            return Err(RemoteError::Interrupted { what: "checking a checkpoint" });
+        }
         own.send(bucket, files, should_continue)
     }
 

@@ -1,19 +1,21 @@
 //! Compares a store with a prefix, and uploads it aside if it cannot continue that history.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_store::{LogPiece, Store, StoreError, Task};
+use maniac_store::{LogPiece, Store, StoreError, Task, UploadRecord};
 
 use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::client::state::BucketState;
 use crate::error::{RemoteError, io};
-use crate::format::Encoding;
 use crate::format::seekable::decompress_object;
+use crate::format::{Encoding, ROOT_NAME, Root};
 use crate::lock::lock_task;
 use crate::upload::aside::{self, DIVERGED};
 use crate::upload::local_piece::LocalPiece;
 use crate::upload::uploader::Uploader;
+use crate::upload::writer::WriterId;
 
 /// The relation of a store's commits to those in a prefix. Local changes of settings do not count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,9 +60,22 @@ pub fn compare(
     }
 }
 
+/// Returns true if the directory `store` has written the prefix's root, and is not known to have
+/// been rolled back since. The store is not opened, so it may be corrupt.
+///
+/// # Errors
+/// `Storage` if the root cannot be requested.
+pub fn is_last_writer(bucket: &Bucket, store: &Path, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
+    let Some(UploadRecord { writer, version }) = UploadRecord::read(bucket.disk(), store) else { return Ok(false) };
+    let root = bucket.get(ROOT_NAME, should_continue)?.and_then(|(bytes, _)| Root::decode(&bytes).ok());
+    Ok(root.is_some_and(|root| {
+        WriterId(writer).is_standalone(root.writer) && version.is_none_or(|version| version >= root.end.version)
+    }))
+}
+
 fn newest_commit(store: &Arc<Store>) -> Result<Version, RemoteError> {
     store.refresh()?;
-    Ok(store.refs().branches()?.iter().map(|branch| branch.head).max().unwrap_or_default())
+    Ok(store.refs().all_branches()?.iter().map(|branch| branch.head).max().unwrap_or_default())
 }
 
 /// Returns true if the prefix is known to have received the store's `version`.

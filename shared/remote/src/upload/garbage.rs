@@ -59,6 +59,10 @@ impl Uploader {
             }
         }
         if !dry_run {
+            // A second writer may have begun during the listing.
+            if self.bucket().has_single_writer() {
+                self.read_owned(should_continue)?;
+            }
             garbage.objects.iter().try_for_each(|name| self.bucket().delete(name, should_continue))?;
             tracing::info!(objects = garbage.objects.len(), bytes = garbage.bytes, "bucket garbage collected");
         }

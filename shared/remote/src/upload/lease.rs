@@ -126,6 +126,9 @@ impl Lease {
     /// # Errors
     /// `Storage` or `Interrupted` if a request fails. A later call recognizes a write that succeeded.
     pub fn acquire(self: &Arc<Self>, asks: bool, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        if asks {
+            self.bucket.require_conditions("a handover")?;
+        }
         let (disk, known) = (self.bucket.disk(), &mut *lock(&self.known, WAITING, should_continue)?);
         while self.due.lock().is_none() {
             let is_shared = lease_file::is_locked(disk, &self.store);

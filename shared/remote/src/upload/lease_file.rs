@@ -30,7 +30,9 @@ pub fn write(disk: &dyn Disk, store: &Path, token: &str) -> io::Result<Box<dyn L
         return Err(io::ErrorKind::WouldBlock.into());
     }
     let file = disk.open(&path, Open::Write)?;
-    file.write_all_at(line(token, lock.inode()?).as_bytes(), 0)?;
+    let line = line(token, lock.inode()?);
+    file.write_all_at(line.as_bytes(), 0)?;
+    file.set_length(line.len() as u64)?;
     file.sync_all().map(|()| lock)
 }
 

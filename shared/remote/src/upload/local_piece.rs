@@ -65,6 +65,7 @@ pub fn send_compressed(
     should_continue: ShouldContinue<'_>,
 ) -> Result<Option<StoredPiece>, RemoteError> {
     let Some((footer, file)) = segment.compressed_file() else { return Ok(None) };
+    segment.check_range(0..segment.file_length()?)?;
     let stored = StoredPiece::compressed(segment.first, footer, file);
     let read = |at: u64, out: &mut [u8]| {
         out.copy_from_slice(&file[at as usize..][..out.len()]);

@@ -23,7 +23,7 @@ use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::client::salvage::{Salvaged, salvage};
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
-use crate::format::key_file::{data_keys, has_same_keys};
+use crate::format::key_file::{data_keys, has_same_keys, is_intact};
 use crate::format::{Index, ROOT_NAME, Root, StoredPiece, is_aside, is_index};
 use crate::upload::aside::{self, has_history_of};
 use crate::upload::checkpoint::CheckpointSender;
@@ -96,6 +96,7 @@ impl Uploader {
     /// Becomes the bucket's writer, provided that the store has all of the bucket's commits, and
     /// that no other copy holds the lease.
     pub fn claim(&mut self, store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        self.check_cluster(store)?;
         let mut state = self.read_continuable(store, should_continue)?;
         // The cluster's leader takes over with its next upload.
         if store.is_replica() && is_node(state.root.writer) {
@@ -109,6 +110,10 @@ impl Uploader {
             folder.restrict_to(store.path())?;
         }
         self.writer.sign(store.is_replica(), &mut state);
+        // A restore takes an index without a root for a backup that has lost its root.
+        if state.root.number == 0 {
+            self.write_root(&mut state, should_continue)?;
+        }
         state.write_index(&self.bucket, should_continue)?;
         self.write_root(&mut state, should_continue)?;
         self.state = Some(state);
@@ -152,7 +157,7 @@ impl Uploader {
             let reason = "it lies in the store itself: choose a directory outside the store".into();
             return Err(RemoteError::BadUrl { url: url(), reason });
         }
-        let first = Root::first(store.id().0, 0, store.replication_source().key_file()?.unwrap_or_default());
+        let first = Root::first(store.id().0, 0, checked_key_file(store)?);
         Ok(match BucketState::read(&self.bucket, should_continue)? {
             None => {
                 self.check_rootless(store, should_continue)?;
@@ -169,20 +174,13 @@ impl Uploader {
             Some(state) if store.is_replica() && is_node(state.root.writer) => state,
             Some(state) if self.writer.is_standalone(state.root.writer) => {
                 // This fails if the log has diverged, but allows for a key rotation.
-                self.has_other_files(store, &state, &store.replication_source().key_file()?.unwrap_or_default())?;
+                self.has_other_files(store, &state, &checked_key_file(store)?)?;
                 state
             }
             Some(state) => {
                 let has_all = match state.is_continued_by(store)? {
                     Some(true) => !state.has_other_time(store)?,
-                    Some(false)
-                        if has_same_keys(
-                            &store.replication_source().key_file()?.unwrap_or_default(),
-                            &state.root.key,
-                        ) =>
-                    {
-                        false
-                    }
+                    Some(false) if has_same_keys(&checked_key_file(store)?, &state.root.key) => false,
                     _ => state.end_in(store)?.is_some(),
                 };
                 if !has_all {
@@ -323,6 +321,7 @@ impl Uploader {
         replaces: bool,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(LogPosition, i64), RemoteError> {
+        self.check_cluster(store)?;
         self.bucket.folder().map_or(Ok(()), |folder| folder.restrict_to(store.path()))?;
         let Root { number, index, .. } = state.root;
         let takes_over = !self.has_written(&state);
@@ -398,6 +397,10 @@ impl Uploader {
         Ok(!needs_more && !state.lacks_base())
     }
 
+    fn check_cluster(&self, store: &Store) -> Result<(), RemoteError> {
+        if store.is_replica() { self.bucket.require_conditions("a cluster") } else { Ok(()) }
+    }
+
     fn has_written(&self, state: &BucketState) -> bool {
         self.writer.matches(state.root.writer)
     }
@@ -468,7 +471,7 @@ impl Uploader {
         checkpoint: Option<Version>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<LogVisibility, RemoteError> {
-        let key = store.replication_source().key_file()?.unwrap_or_default();
+        let key = checked_key_file(store)?;
         // Another node's segment may end with the same bytes, yet be encrypted with another salt.
         let is_other = self.has_other_files(store, state, &key)? || takes_over;
         let before = if is_other { state.end_in(store)?.map(|(end, _)| end) } else { Some(state.root.end) };
@@ -553,13 +556,16 @@ impl Uploader {
                 state.root.pieces.push(whole);
                 continue;
             }
+            segment.check_range(piece.start..piece.end)?;
             let local = LocalPiece::new(store, segment, piece)?;
             let read = |at: u64, out: &mut [u8]| local.read(at, out);
             state.root.pieces.push(send_piece(&self.bucket, store, piece, &read, should_continue)?);
         }
         let with_bytes = |piece: LogPiece| {
             let mut bytes = vec![0; (piece.end - piece.start) as usize];
-            store.replication_source().read_log(piece.segment, piece.start, &mut bytes).map(|()| (piece, bytes))
+            let segment = store.log().shipping().segment(piece.segment)?;
+            segment.read(piece.start, &mut bytes)?;
+            segment.check_range(piece.start..piece.end).map(|()| (piece, bytes))
         };
         state.root.set_tail(plan.inline.map(with_bytes).transpose()?);
         store.replication_source().read_log(plan.end.segment, plan.end.offset - 8, &mut state.root.last)?;
@@ -575,6 +581,10 @@ impl Uploader {
         let has_rekeyed = !has_same_keys(key, &state.root.key);
         let is_ahead = state.root.end.version > store.head();
         if !is_continued && (is_ahead || !has_rekeyed && data_keys(key) <= 1 && !store.is_replica()) {
+            // A corrupt entry differs too, but has another remedy.
+            if !is_ahead && let Some((end, _)) = store.replication_source().end_of(state.root.end.version)? {
+                store.log().shipping().segment(end.segment)?.check_range(0..end.offset)?;
+            }
             return Err(RemoteError::Diverged {
                 url: self.bucket.url().to_owned(),
                 remote_version: state.root.end.version,
@@ -626,7 +636,7 @@ impl Uploader {
         state: &mut BucketState,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
-        if !has_same_keys(&state.root.key, &store.replication_source().key_file()?.unwrap_or_default()) {
+        if !has_same_keys(&state.root.key, &checked_key_file(store)?) {
             return Err(RemoteError::ConcurrentUpload { url: self.bucket.url().to_owned() });
         }
         self.write_root(state, should_continue)
@@ -693,6 +703,17 @@ impl Uploader {
         state.index.garbage.retain(|(_, name)| !removed.contains(name));
         Ok(removed.iter().any(|name| !is_index(name)))
     }
+}
+
+/// Returns the store's key file, which is empty without encryption. A lost or corrupt one would pass
+/// for a key rotation, and would replace the only other copy of the data keys.
+fn checked_key_file(store: &Store) -> Result<Vec<u8>, RemoteError> {
+    let key = store.replication_source().key_file()?.unwrap_or_default();
+    if store.is_encrypted() && !is_intact(&key) {
+        let reason = "it is missing, or does not match its checksum".to_owned();
+        return Err(LogError::Corrupt { path: store.path().join("KEY"), offset: 0, reason }.into());
+    }
+    Ok(key)
 }
 
 /// Turns the objects that precede the store's retention into garbage. Returns true if any did.

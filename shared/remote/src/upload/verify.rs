@@ -1,17 +1,19 @@
-//! Finds missing and corrupt objects in a bucket, and uploads them again from the store.
+//! Probes and lists a bucket, and uploads its missing and corrupt objects again from the store.
+//! See docs/design/143.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maniac_base::Checksum;
 use maniac_log::segment_path;
-use maniac_store::{LogPiece, Store};
+use maniac_store::{LogPiece, Store, UploadProgress};
 use parking_lot::Mutex;
 
 use crate::cache::download::{ObjectFile, manifest_path};
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::client::content::{Content, ReadAt};
 use crate::client::fetch::{Part, Target, fetch};
+use crate::client::probe::probe;
 use crate::client::salvage::salvage;
 use crate::client::seek_table::SeekTable;
 use crate::client::state::BucketState;
@@ -19,6 +21,7 @@ use crate::error::RemoteError;
 use crate::files::checksum_of;
 use crate::format::{Encoding, Index, ROOT_NAME, Root};
 use crate::upload::aside::has_history_of;
+use crate::upload::lease::check_not_taken;
 use crate::upload::local_file::LocalFile;
 use crate::upload::local_piece::LocalPiece;
 use crate::upload::uploader::Uploader;
@@ -27,6 +30,15 @@ const VERIFYING: &str = "verifying the bucket";
 
 /// Objects by name, with their local files. A part of a segment also has its range of the log.
 type Objects = BTreeMap<String, (ObjectFile, Option<LogPiece>)>;
+
+/// How a verification checks data objects. It always reads the root and the index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    /// It looks for them in a listing.
+    Quick,
+    /// It also downloads them, and compares their checksums.
+    Full,
+}
 
 /// The result of a verification that has left the bucket complete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,10 +51,36 @@ pub struct Verification {
     pub reuploaded: bool,
 }
 
-/// Verifies and repairs a bucket. The caller holds the lock for uploads.
+/// Probes, verifies and repairs a bucket, and records a success. The caller holds the lock for uploads.
 pub fn verify(
     uploader: &mut Uploader,
     store: &Arc<Store>,
+    depth: Depth,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Verification, RemoteError> {
+    let (uploads, verified_ms) = (store.upload_state(), uploader.bucket().disk().now_ms());
+    record_warnings(store, &probe(uploader.bucket(), should_continue)?)?;
+    // A listing cannot show that a known corruption is gone.
+    let depth = if uploads.progress()?.corruption.is_some() { Depth::Full } else { depth };
+    let verification = repair_all(uploader, store, depth, should_continue)?;
+    uploads.set_progress(&UploadProgress { corruption: None, verified_ms, ..uploads.progress()? })?;
+    Ok(verification)
+}
+
+/// Replaces the warnings in the store's status. The caller holds the lock for uploads.
+pub fn record_warnings(store: &Store, warnings: &[String]) -> Result<(), RemoteError> {
+    let (progress, warning) = (store.upload_state().progress()?, (!warnings.is_empty()).then(|| warnings.join("; ")));
+    if progress.warning != warning {
+        warnings.iter().for_each(|warning| tracing::warn!(store = %store.path().display(), "{warning}"));
+        store.upload_state().set_progress(&UploadProgress { warning, ..progress })?;
+    }
+    Ok(())
+}
+
+fn repair_all(
+    uploader: &mut Uploader,
+    store: &Arc<Store>,
+    depth: Depth,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Verification, RemoteError> {
     let bucket = uploader.bucket().clone();
@@ -56,10 +94,10 @@ pub fn verify(
     let objects = data_objects(store, &state);
     result.checked = objects.len();
     result.repaired.extend(lost.clone());
-    if let Some(object) = repair(&bucket, store, &objects, &mut result.repaired, should_continue)?.or(lost) {
+    if let Some(object) = repair(&bucket, store, &objects, depth, &mut result.repaired, should_continue)?.or(lost) {
         if !has_history_of(store, &state)? {
-            let reason = "this store lacks its contents, and has less history than the bucket. Call maniac_remote \
-                          with a new prefix, and keep this one for its older versions";
+            let reason = "this store lacks its contents, and has less history than the bucket. Give --remote or \
+                          maniac_remote a new prefix, and keep this one for its older versions";
             return Err(RemoteError::Corrupt { url: bucket.url().to_owned(), object, reason: reason.into() });
         }
         uploader.replace_all(store, state, should_continue)?;
@@ -67,7 +105,7 @@ pub fn verify(
         // The upload has skipped the objects that existed, and the lost metadata may have hidden them.
         let mut unchecked = data_objects(store, &uploader.read_owned(should_continue)?);
         unchecked.retain(|name, _| !objects.contains_key(name));
-        if let Some(object) = repair(&bucket, store, &unchecked, &mut result.repaired, should_continue)? {
+        if let Some(object) = repair(&bucket, store, &unchecked, depth, &mut result.repaired, should_continue)? {
             let reason = "the store has replaced its file during the repair. Call maniac_remote_verify() again".into();
             return Err(RemoteError::Corrupt { url: bucket.url().to_owned(), object, reason });
         }
@@ -81,19 +119,24 @@ fn repair(
     bucket: &Arc<Bucket>,
     store: &Store,
     objects: &Objects,
+    depth: Depth,
     repaired: &mut Vec<String>,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Option<String>, RemoteError> {
     let lengths: BTreeMap<_, _> =
         bucket.list(should_continue)?.into_iter().map(|object| (object.name, object.bytes)).collect();
-    bucket.begin_transfer(objects.values().map(|(expected, _)| expected.checked).sum());
+    if depth == Depth::Full {
+        bucket.begin_transfer(objects.values().map(|(expected, _)| expected.checked).sum());
+    }
     let mut irreparable = None;
     for (name, (expected, piece)) in objects {
         let is_whole = match expected.encoding {
             Encoding::Plain => lengths.get(name) == Some(&expected.length),
+            // The index does not have the compressed size.
+            Encoding::Zstd if depth == Depth::Quick => lengths.get(name).is_some_and(|length| *length > 0),
             Encoding::Zstd => bucket.has_whole(name, expected.length, expected.encoding, should_continue)?,
         };
-        if !is_whole || !is_intact(bucket, expected, should_continue)? {
+        if !is_whole || depth == Depth::Full && !is_intact(bucket, expected, should_continue)? {
             tracing::warn!(url = bucket.url(), object = name, "object is missing or corrupt");
             if !upload_again(bucket, store, expected, *piece, should_continue)? {
                 irreparable = Some(name.clone());
@@ -121,6 +164,10 @@ fn reconstruct(
     };
     if let Some(root) = root.as_ref().filter(|root| !uploader.may_overwrite(store, root)) {
         return Err(RemoteError::Fenced { url, remote_version: root.end.version });
+    }
+    // Without a root, only the lease shows that another instance has taken over.
+    if root.is_none() {
+        check_not_taken(bucket, store.path(), should_continue)?;
     }
     let empty =
         || BucketState { root: Root::first(0, 0, Vec::new()), index: Index::default(), seen: ObjectVersion::ABSENT };

@@ -307,7 +307,10 @@ impl<'a> Checkpointer<'a> {
 
     fn run_automatic(&self) {
         // A failure loses no data, because the log still has all of it.
-        let failure = self.try_run(Trigger::Automatic).err();
+        let failure = self
+            .try_run(Trigger::Automatic)
+            .inspect_err(|error| self.store.corruption_marker().record(error.kind(), error))
+            .err();
         self.store.checkpoint_scheduler().record_outcome(&**self.log.disk(), failure);
     }
 

@@ -14,8 +14,8 @@ use crate::wait::wait_until;
 
 /// The timeout for a process that does not know the node's settings.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The time allowed for another process to take over the node.
-const TAKEOVER: Duration = Duration::from_secs(1);
+/// The time allowed for the node to restart.
+const RESTART: Duration = Duration::from_secs(1);
 
 /// Lets readers wait for commits that were acknowledged before they became visible.
 pub(crate) struct PendingCommits {
@@ -47,9 +47,9 @@ impl PendingCommits {
         // The commits that survive a truncation are still pending.
         let is_over = || self.log.visible() >= pending || self.newest().is_none();
         let timeout = timeout().unwrap_or(TIMEOUT);
-        let is_over = wait_until(&self.log, Some(timeout.min(TAKEOVER)), is_over)?
+        let is_over = wait_until(&self.log, Some(timeout.min(RESTART)), is_over)?
             || TaskLock::is_taken(&**self.log.disk(), self.log.path(), Task::Node).unwrap_or(true)
-                && wait_until(&self.log, Some(timeout.saturating_sub(TAKEOVER)), is_over)?;
+                && wait_until(&self.log, Some(timeout.saturating_sub(RESTART)), is_over)?;
         if !is_over {
             tracing::warn!(version = %pending, "timed out waiting for an acknowledged commit to become visible");
             *self.overdue.lock() = awaited;

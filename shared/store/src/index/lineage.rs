@@ -21,6 +21,19 @@ pub enum Origin {
     Before,
 }
 
+/// A branch that was merged into a lineage. Sorts in the order of the merges.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct MergedBranch {
+    /// The lineage's first commit that includes a commit of the branch.
+    pub version: Version,
+    /// The branch, which may have been dropped.
+    pub id: BranchId,
+    /// The branch that it was forked from.
+    pub parent: BranchId,
+    /// Its last name.
+    pub name: String,
+}
+
 /// A branch and its ancestors, nearest first, each with the newest version that is included.
 pub type Lineage = SmallVec<[(BranchId, Version); 2]>;
 
@@ -66,6 +79,17 @@ impl Index {
         let mut merges: Vec<_> = self.merges(lineage, ancestor.1).collect();
         merges.sort_unstable();
         merges.into_iter().find(|(_, from, of)| self.includes((*from, *of), ancestor)).map(|(version, ..)| version)
+    }
+
+    /// Returns the branches, even dropped ones, that merges have brought into a lineage and whose
+    /// names are `wanted`.
+    pub fn merged_branches(&self, lineage: &Lineage, wanted: &dyn Fn(&str) -> bool) -> Vec<MergedBranch> {
+        let named = (0..).map(BranchId).zip(self.branches.iter()).filter(|(_, state)| wanted(&state.name));
+        let merged = named.filter_map(|(id, state)| {
+            let version = self.merge_of(lineage, (id, state.fork.next()))?;
+            Some(MergedBranch { version, id, parent: state.parent?, name: state.name.clone() })
+        });
+        merged.collect()
     }
 
     /// Returns the merge commits after a version, each with the branch and version that it merged.

@@ -29,7 +29,7 @@ use frames::Frames;
 
 pub use branches::BranchState;
 pub use frames::{FrameId, Location, Pieces};
-pub use lineage::{Lineage, Origin};
+pub use lineage::{Lineage, MergedBranch, Origin};
 pub use merge_base::{MAX_BASE_DEPTH, Parents};
 
 /// Returns the decrypted note of an entry.

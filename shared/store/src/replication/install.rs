@@ -13,8 +13,10 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_chunk::{Packs, pack_path};
 use maniac_disk::{Disk, File, Open};
-use maniac_log::{HEADER, LockFile, Log, StoreId};
+use maniac_log::{HEADER, LockFile, Log};
+use rustc_hash::FxHashSet;
 
+use crate::corruption_marker::CorruptionMarker;
 use crate::epoch::{open_packs, pack_directory};
 use crate::error::StoreError;
 use crate::lock::CHECKPOINT;
@@ -40,11 +42,21 @@ pub struct CheckpointImage {
 impl CheckpointImage {
     /// Opens the newest checkpoint of a store, if it has one.
     pub(crate) fn newest(log: &Log) -> Result<Option<CheckpointImage>, StoreError> {
-        let disk = log.disk();
-        let Some(newest) = catalog::list(&**disk, log.path())?.last().copied() else { return Ok(None) };
-        let manifest = Manifest::read(log, newest)?;
-        let packs = open_packs(log, &manifest)?;
-        Ok(Some(CheckpointImage { manifest, packs: Arc::new(packs) }))
+        catalog::list(&**log.disk(), log.path())?.last().map(|newest| Self::open(log, *newest)).transpose()
+    }
+
+    /// Opens the oldest checkpoint whose version is at least `min`, if there is one.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn oldest(log: &Log, min: Version) -> Result<Option<CheckpointImage>, StoreError> {
+        let oldest = catalog::list(&**log.disk(), log.path())?.into_iter().find(|version| *version >= min);
+        oldest.map(|oldest| Self::open(log, oldest)).transpose()
+    }
+
+    fn open(log: &Log, version: Version) -> Result<CheckpointImage, StoreError> {
+        let manifest = Manifest::read(log, version)?;
+        Ok(CheckpointImage { packs: Arc::new(open_packs(log, &manifest)?), manifest })
     }
 
     /// Copies the checkpoint into the directory `arrived` of a store, atomically and durably.
@@ -77,6 +89,20 @@ impl CheckpointImage {
         disk.sync_directory(log.path()).map_err(StoreError::io(log.path(), "fsync"))
     }
 
+    /// Checks every tree and page against its checksum.
+    fn verify(&self) -> Result<(), StoreError> {
+        // A new set has no record of earlier verifications.
+        let packs = self.packs.with(self.packs.numbers());
+        let (mut seen, mut first) = (FxHashSet::default(), None);
+        for root in self.manifest.roots() {
+            packs.check(root, &mut seen, &mut |_, error| first = first.take().or(Some(error)));
+        }
+        first.map_or(Ok(()), Err)?;
+        self.packs().iter().try_for_each(|number| packs.check_names(*number))?;
+        packs.release();
+        Ok(())
+    }
+
     /// Returns the newest version in the checkpoint.
     pub fn version(&self) -> Version {
         self.manifest.version
@@ -102,13 +128,14 @@ impl CheckpointImage {
     /// Passes the packs that are not `present` at the receiver to `take`, and then the manifest.
     ///
     /// # Errors
-    /// `Log` if a pack cannot be read, or the error of `take`.
-    pub fn pieces(&self, id: StoreId, present: &[u32], take: &mut PieceSink<'_>) -> Result<(), StoreError> {
+    /// `Log` if a pack is corrupt or cannot be read, or the error of `take`.
+    pub fn pieces(&self, log: &Log, present: &[u32], take: &mut PieceSink<'_>) -> Result<(), StoreError> {
+        self.verify().inspect_err(|error| CorruptionMarker(log).record(error.kind(), error))?;
         self.packs()
             .iter()
             .filter(|number| !present.contains(number))
             .try_for_each(|number| self.pieces_of(*number, take))?;
-        self.manifest.encode(id).chunks(PIECE).try_for_each(|piece| take(None, piece))
+        self.manifest.encode(log.id()).chunks(PIECE).try_for_each(|piece| take(None, piece))
     }
 }
 
@@ -162,7 +189,7 @@ impl IncomingCheckpoint {
     /// Returns the checkpoint after its last piece.
     ///
     /// # Errors
-    /// `Log` if the manifest is invalid or a pack cannot be opened.
+    /// `Log` if the manifest is invalid or a pack is corrupt.
     pub fn finish(self) -> Result<CheckpointImage, StoreError> {
         let log = self.store.log();
         let manifest = Manifest::decode(&self.manifest, log.id()).map_err(StoreError::unreadable(&self.directory))?;
@@ -170,7 +197,8 @@ impl IncomingCheckpoint {
         // Open the packs before their files are removed.
         packs.numbers().try_for_each(|number| packs.pack(number).map(drop))?;
         log.disk().remove_directory(&self.directory).map_err(StoreError::io(&self.directory, "remove"))?;
-        Ok(CheckpointImage { manifest, packs: Arc::new(packs) })
+        let image = CheckpointImage { manifest, packs: Arc::new(packs) };
+        image.verify().map(|()| image)
     }
 }
 

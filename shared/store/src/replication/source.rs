@@ -273,6 +273,24 @@ impl<'a> ReplicationSource<'a> {
         CheckpointImage::newest(self.log)
     }
 
+    /// Verifies a checkpoint's manifest, and what it uses in its `new` packs. Returns false if
+    /// `should_continue` has cancelled the check.
+    ///
+    /// # Errors
+    /// `Log` if a file is corrupt or cannot be read.
+    pub fn check_checkpoint(
+        &self,
+        version: Version,
+        new: &[u32],
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<bool, StoreError> {
+        let log = self.log;
+        let manifest = Manifest::read_original(&**log.disk(), log.path(), log.id(), version, log.data_keys())?;
+        // A repack may have replaced the manifest.
+        let new = Vec::from_iter(new.iter().copied().filter(|number| manifest.packs.contains(number)));
+        Ok(manifest.packs(log).check_new(manifest.roots(), &new, should_continue)?)
+    }
+
     /// Returns the path of a pack file.
     pub fn pack_path(&self, number: u32) -> PathBuf {
         pack_path(&pack_directory(self.log), number)

@@ -6,7 +6,6 @@ use std::time::Duration;
 use maniac_log::{LockFile, Log, LogError, StoreId, open_key_file};
 
 use crate::checkpoint::checkpointer::Checkpointer;
-use crate::cluster_node::ClusterNode;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::lock::CHECKPOINT;
@@ -46,18 +45,6 @@ impl<'a> ReplicationTarget<'a> {
             Some(cluster) if self.log.is_replica() => cluster.read_within(self.store, age),
             _ => Ok(()),
         }
-    }
-
-    /// Makes this process take over the node when the process that runs it exits.
-    ///
-    /// # Errors
-    /// `Cluster` if the store is not a node.
-    pub fn stand_by(&self) -> Result<(), StoreError> {
-        if !self.log.is_replica() {
-            let reason = format!("{} is not a node of a cluster: see maniac_cluster_start", self.log.path().display());
-            return Err(StoreError::Cluster { reason });
-        }
-        ClusterNode::new(self.store).cluster()?.stand_by(self.store)
     }
 
     /// Drops cached history and looks for a newer checkpoint, after files may have been repaired.

@@ -78,6 +78,34 @@ pub struct UploadProgress {
     pub corruption: Option<String>,
     /// The `upload_interval` of the last upload, in milliseconds.
     pub interval_ms: u64,
+    /// True if `error` reports a corrupt or unreadable file of the store itself.
+    pub is_store_corrupt: bool,
+    /// The time from which the next verification of the bucket is scheduled, in milliseconds since
+    /// the Unix epoch, or 0.
+    pub verified_ms: i64,
+    /// The warning or the failure of the last probe or scheduled verification.
+    pub warning: Option<String>,
+    /// The failure of the last attempt to delete garbage.
+    pub gc_error: Option<String>,
+}
+
+/// What a directory has recorded about its uploads. It is readable even if the store is corrupt.
+pub struct UploadRecord {
+    /// The id of the directory, as in [`Remote::writer`].
+    pub writer: u128,
+    /// The newest version that it has uploaded, if that is known.
+    pub version: Option<Version>,
+}
+
+impl UploadRecord {
+    /// Returns `None` if the directory is a copy, or has no readable destination.
+    pub fn read(disk: &dyn Disk, store: &Path) -> Option<UploadRecord> {
+        let (remote, inode) = read(disk, &store.join(REMOTE)).ok()??;
+        let writer = u128::from_str_radix(remote.get("writer")?, 16).ok()?;
+        let shipped = read(disk, &store.join(SHIPPED)).ok().flatten();
+        let version = shipped.and_then(|(lines, _)| lines.get("version")?.parse().ok()).filter(|version| *version > 0);
+        (*remote.get("file")? == inode.to_string()).then_some(UploadRecord { writer, version: version.map(Version) })
+    }
 }
 
 /// Reads and writes the upload destination and progress, which all processes share through files.
@@ -142,9 +170,9 @@ impl<'a> UploadState<'a> {
         let (disk, path) = (&**self.log.disk(), self.log.path().join(REMOTE));
         // A node that starts and sets the same bucket again must not reset the others' progress.
         if adopted.is_none() || self.remote()?.as_ref() != remote {
-            let UploadProgress { orphans_ms, corruption, .. } = self.progress()?;
+            let UploadProgress { orphans_ms, corruption, verified_ms, .. } = self.progress()?;
             remove(disk, &self.log.path().join(SHIPPED))?;
-            let kept = UploadProgress { orphans_ms, corruption, ..UploadProgress::default() };
+            let kept = UploadProgress { orphans_ms, corruption, verified_ms, ..UploadProgress::default() };
             if kept != UploadProgress::default()
                 && last.as_ref().is_some_and(|last| remote.is_none_or(|remote| remote.url == last.url))
             {
@@ -196,6 +224,10 @@ impl<'a> UploadState<'a> {
             refused: number("refused") > 0,
             corruption: lines.get("corruption").cloned(),
             interval_ms: number("interval"),
+            is_store_corrupt: number("store_corrupt") > 0,
+            verified_ms: number("verified") as i64,
+            warning: lines.get("warning").cloned(),
+            gc_error: lines.get("gc_error").cloned(),
         })
     }
 
@@ -216,7 +248,11 @@ impl<'a> UploadState<'a> {
                 ("orphans", progress.orphans_ms.to_string()),
                 ("interval", progress.interval_ms.to_string()),
                 ("refused", u8::from(progress.refused).to_string()),
+                ("store_corrupt", u8::from(progress.is_store_corrupt).to_string()),
+                ("verified", progress.verified_ms.to_string()),
             ];
+            lines.extend(progress.warning.clone().map(|warning| ("warning", warning)));
+            lines.extend(progress.gc_error.clone().map(|error| ("gc_error", error)));
             lines.extend(progress.foreign.map(|version| ("foreign", version.to_string())));
             lines.extend(progress.corruption.clone().map(|corruption| ("corruption", corruption)));
             lines.extend(progress.error.clone().map(|error| ("error", error)));

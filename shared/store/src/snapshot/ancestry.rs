@@ -6,7 +6,7 @@ use maniac_base::{BranchId, Version};
 
 use super::Snapshot;
 use crate::error::StoreError;
-use crate::index::Parents;
+use crate::index::{MergedBranch, Parents};
 
 /// The common ancestors of two snapshots that no other common ancestor includes.
 #[derive(Clone)]
@@ -86,6 +86,11 @@ impl Snapshot {
     /// itself.
     pub fn merge_of(&self, ancestor: &Snapshot) -> Option<Version> {
         self.store.epochs().current().index.read().merge_of(&self.lineage, (ancestor.branch(), ancestor.version))
+    }
+
+    /// Returns the merged branches, even dropped ones, whose names are `wanted`.
+    pub fn merged_branches(&self, wanted: &dyn Fn(&str) -> bool) -> Vec<MergedBranch> {
+        self.store.epochs().current().index.read().merged_branches(&self.lineage, wanted)
     }
 
     /// Returns the version at which the two lineages forked, ignoring later merges.

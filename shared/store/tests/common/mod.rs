@@ -7,6 +7,13 @@ use std::sync::Arc;
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_store::{Commit, Durability, OpenOptions, Payload, Snapshot, Store, StoreError, Transaction};
 
+/// Returns every `MANIAC_STRIDE`th point of a sweep, or one in nine. `MANIAC_SEED` shifts them.
+pub fn strided<T>(points: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    let number = |name, default| std::env::var(name).map_or(default, |value| value.parse().expect("a number"));
+    let stride = number("MANIAC_STRIDE", 9);
+    points.skip(number("MANIAC_SEED", 0) % stride).step_by(stride)
+}
+
 pub fn open_at(path: &Path) -> Result<Arc<Store>, StoreError> {
     Store::open(path, OpenOptions { create: true, ..OpenOptions::default() })
 }

@@ -1,0 +1,77 @@
+//! The file `REBUILT`, from which `maniac status` lists what the last rebuild has lost.
+
+use std::fmt::{self, Display};
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::inspection::Inventory;
+use crate::failure::{Result, at_path};
+
+const NAME: &str = "REBUILT";
+
+/// The cause and the result of a rebuild.
+#[derive(Deserialize, Serialize)]
+pub struct RebuildReport {
+    reason: String,
+    /// The bucket's version, after which version numbers are used again.
+    version: u64,
+    /// The new name of the previous store, unless that was missing.
+    kept: Option<PathBuf>,
+    /// `None` if the previous store could not be read.
+    lost: Option<Lost>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Lost {
+    /// The first and the last version.
+    versions: Option<(u64, u64)>,
+    branches: Vec<String>,
+    tags: Vec<String>,
+}
+
+impl RebuildReport {
+    pub(super) fn new(
+        reason: String,
+        kept: Option<PathBuf>,
+        old: Option<&Inventory>,
+        new: &Inventory,
+    ) -> RebuildReport {
+        let missing = |old: &[(String, u64)], new: &[(String, u64)]| {
+            old.iter().filter(|entry| !new.contains(entry)).map(|(name, _)| name.clone()).collect()
+        };
+        let lost = old.map(|old| Lost {
+            versions: (old.version > new.version).then_some((new.version + 1, old.version)),
+            branches: missing(&old.branches, &new.branches),
+            tags: missing(&old.tags, &new.tags),
+        });
+        RebuildReport { reason, version: new.version, kept, lost }
+    }
+
+    pub fn read(store: &Path) -> Option<RebuildReport> {
+        serde_json::from_slice(&fs::read(store.join(NAME)).ok()?).ok()
+    }
+
+    pub(super) fn write(&self, store: &Path) -> Result {
+        let path = store.join(NAME);
+        let write = |mut file: File| file.write_all(json!(self).to_string().as_bytes()).and_then(|()| file.sync_all());
+        File::create(&path).and_then(write).map_err(at_path(&path))
+    }
+}
+
+impl Display for RebuildReport {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let lost = self.lost.as_ref().map_or("any later versions, branches and tags".to_owned(), |lost| {
+            let versions = lost.versions.map(|(first, last)| format!("versions {first} to {last}"));
+            let branches = lost.branches.iter().map(|name| format!("the head of branch {name}"));
+            let tags = lost.tags.iter().map(|name| format!("tag {name}"));
+            versions.into_iter().chain(branches).chain(tags).collect::<Vec<_>>().join(", ")
+        });
+        let lost = if lost.is_empty() { "nothing" } else { &lost };
+        write!(formatter, "from the file and version {} of the bucket ({}). Lost: {lost}", self.version, self.reason)?;
+        self.kept.iter().try_for_each(|kept| write!(formatter, ". The previous store was moved to {}", kept.display()))
+    }
+}

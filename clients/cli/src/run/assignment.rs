@@ -1,0 +1,56 @@
+//! The state that the parent passes to each new worker.
+
+use std::fs;
+
+use maniac_base::Kind;
+use serde::{Deserialize, Serialize};
+
+use crate::args::Run;
+use crate::config::Config;
+use crate::failure::{Failure, FailureKind, Result, at_path};
+use crate::service::Service;
+
+/// Completes the command's arguments, which the worker has too.
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub struct Assignment {
+    /// The configuration file as it was at the start.
+    text: Option<String>,
+    /// True once the application has started. Its files must then stay as they are.
+    pub has_started: bool,
+    /// True if the application has started without an answer from a bucket.
+    pub is_offline: bool,
+    /// True if a corrupt store may have ended the previous worker.
+    pub checks_stores: bool,
+}
+
+impl Assignment {
+    pub fn first(args: &Run) -> Result<Assignment> {
+        let text = match (args.file.extension().is_some_and(|extension| extension == "toml"), &args.remote) {
+            (true, None) => Some(fs::read_to_string(&args.file).map_err(at_path(&args.file))?),
+            (false, Some(_)) => None,
+            _ => {
+                return Err(Failure::new(
+                    FailureKind::Usage,
+                    "give a database with --remote, or a .toml file without it",
+                ));
+            }
+        };
+        Ok(Assignment { text, checks_stores: args.rebuild_store, ..Assignment::default() })
+    }
+
+    pub fn config(&self, args: &Run) -> Result<Config> {
+        if let Some(text) = &self.text {
+            return Config::parse(&args.file, text);
+        }
+        let service = Service {
+            file: Some(args.file.clone()),
+            remote: args.remote.clone(),
+            remote_options: args.options.clone(),
+            retention: args.retention.clone(),
+            ..Service::default()
+        };
+        let mut config = Config { database: vec![service], ..Config::default() };
+        config.resolve("".as_ref()).map_err(|problem| Failure::new(Kind::Input, problem))?;
+        Ok(config)
+    }
+}

@@ -1,0 +1,64 @@
+//! Holds the leases in the parent, so that they outlast each worker.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use crate::context::{Context, Session};
+use crate::failure::{Failure, Result};
+use crate::ownership::{Lease, Ownership};
+use crate::signals;
+
+/// The leases that any worker has asked for.
+pub struct Leases {
+    context: Context,
+    all: Mutex<Vec<Arc<Ownership>>>,
+    /// A worker releases a lease only if the prefix has another instance's commits.
+    loss: OnceLock<Failure>,
+}
+
+impl Leases {
+    pub fn new(context: &Context) -> Leases {
+        Leases { context: Context { keyfile: None, ..*context }, all: Mutex::default(), loss: OnceLock::new() }
+    }
+
+    /// Performs an action of `maniac_remote_lease` for a worker.
+    pub fn perform(&self, url: String, options: Option<String>, store: PathBuf, action: &str) -> Result<Lease> {
+        let mut all = self.all();
+        signals::check()?;
+        let known = all.iter().find(|known| known.url == url && known.store == store).cloned();
+        let ownership = known.unwrap_or_else(|| {
+            let new = Arc::new(Ownership::new(&self.context, url, options, store));
+            all.push(new.clone());
+            new
+        });
+        drop(all);
+        if action == "release" {
+            self.loss.get_or_init(|| ownership.loss("another instance"));
+        }
+        ownership.lease(&Session::without_store(&self.context)?, action)
+    }
+
+    /// Returns a prefix and the instance that asks for its handover. Fails if a prefix is lost.
+    pub fn request(&self, session: &Session) -> Result<Option<(String, String)>> {
+        let mut request = None;
+        for ownership in self.all().iter() {
+            match ownership.lease(session, "status")? {
+                // After a start during an outage, the lease has yet to be taken.
+                Lease::Held | Lease::Released => (),
+                Lease::Requested { by } => request = Some((ownership.url.clone(), by)),
+                Lease::Taken { by, .. } => return Err(ownership.loss(&by)),
+                Lease::Shared => return Err(ownership.loss("another instance")),
+            }
+        }
+        self.loss.get().cloned().map_or(Ok(request), Err)
+    }
+
+    /// Releases all leases. The last worker must have ended.
+    pub fn release(&self) {
+        self.all().drain(..).for_each(|ownership| ownership.release());
+    }
+
+    fn all(&self) -> MutexGuard<'_, Vec<Arc<Ownership>>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,28 @@
+//! `maniac run`: runs an application while this process owns the prefixes of its databases.
+//!
+//! ```text
+//!   parent (leases, the dashboard's port, signals) --+--> application
+//!                                                    +--> worker (all stores and services)
+//! ```
+//!
+//! The parent opens no store, so no failure of a store can end it. See docs/design/144.
+
+mod assignment;
+mod leases;
+mod parent;
+mod ports;
+mod worker;
+mod worker_process;
+
+use crate::application::run_as_init;
+use crate::args::Run;
+use crate::context::Context;
+use crate::failure::Result;
+
+/// Returns the application's exit code, provided that all its commits are uploaded.
+pub fn run(context: &Context, args: &Run) -> Result<u8> {
+    if args.worker {
+        return worker::run(context, args).map(|()| 0);
+    }
+    run_as_init()?.map_or_else(|| parent::run(context, args), Ok)
+}

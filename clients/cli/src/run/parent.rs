@@ -1,0 +1,153 @@
+//! Supervises the application, and keeps a worker running beside it.
+
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+use std::time::{Duration, Instant};
+
+use maniac_base::Kind;
+
+use super::assignment::Assignment;
+use super::leases::Leases;
+use super::ports::{DashboardProxy, check_ports};
+use super::worker_process::{Event, WorkerProcess};
+use crate::application::{Application, check_program};
+use crate::args::Run;
+use crate::config::Config;
+use crate::context::{Context, Session};
+use crate::failure::{Failure, Result};
+use crate::link::ToWorker;
+use crate::service_log::{ProblemLog, log};
+use crate::signals;
+
+const STOP_INTERVAL: Duration = Duration::from_millis(50);
+/// The bounds of the exponential backoff between two workers.
+const MIN_RESTART_DELAY: Duration = Duration::from_millis(250);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
+/// Before the application's start, and after its end, this many deaths of a worker are a failure.
+const MAX_DEATHS: u32 = 3;
+/// Signals are not forwarded while the worker checks whether a handover is safe.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub fn run(context: &Context, args: &Run) -> Result<u8> {
+    let (assignment, leases) = (Assignment::first(args)?, Arc::new(Leases::new(context)));
+    let dashboard = DashboardProxy::default();
+    // The worker and the ports are closed before a successor can have the leases.
+    let code = Parent { context, assignment, leases: leases.clone(), dashboard, worker: None }.run(args);
+    leases.release();
+    code
+}
+
+struct Parent<'a> {
+    context: &'a Context,
+    assignment: Assignment,
+    leases: Arc<Leases>,
+    dashboard: DashboardProxy,
+    worker: Option<WorkerProcess>,
+}
+
+impl Parent<'_> {
+    fn run(mut self, args: &Run) -> Result<u8> {
+        let session = Session::without_store(&Context { keyfile: None, ..*self.context })?;
+        let config = self.assignment.config(args)?;
+        check_program(args.command[0].as_ref())?;
+        match self.dashboard.listen(self.context, &config) {
+            // The previous owner may have the port until it releases the lease.
+            Err(failure) if failure.is(Kind::Exists) => {}
+            listening => listening?,
+        }
+        let started = self.drive(false)?.ok_or_else(|| Failure::new(Kind::Internal, "the worker has ended early"))?;
+        self.dashboard.listen(self.context, &config).and_then(|()| check_ports(&config))?;
+        let mut application = Application::start(&args.command, hidden_variables(&config))?;
+        (self.assignment.has_started, self.assignment.checks_stores) = (true, false);
+        // If the worker has died, the next one learns of the start from its assignment.
+        let _ = started.send(());
+        let (watched, code) = (self.watch(&session, &mut application), application.stop());
+        self.drive(true).and(watched).and(code)
+    }
+
+    /// Runs workers until one has finished, or has prepared the databases and awaits the start.
+    fn drive(&mut self, stops: bool) -> Result<Option<Sender<()>>> {
+        let (mut deaths, mut is_stopping) = (0, false);
+        loop {
+            let worker = self.worker()?;
+            if !is_stopping && (stops || signals::check().is_err()) {
+                worker.link.notify(ToWorker::Stop);
+                is_stopping = true;
+            }
+            match worker.event(STOP_INTERVAL) {
+                Some(Event::Prepared { is_offline, started }) => {
+                    self.assignment.is_offline = is_offline;
+                    return Ok(Some(started));
+                }
+                Some(Event::Finished(outcome)) => return outcome.map(|()| None),
+                Some(Event::Died { failure, .. }) if deaths + 1 == MAX_DEATHS => return Err(failure),
+                Some(Event::Died { failure, is_fault }) => {
+                    self.discard_worker(&failure, is_fault);
+                    (deaths, is_stopping) = (deaths + 1, false);
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// Returns when the application has exited, or shall stop for a handover. Fails if another
+    /// instance has taken over.
+    fn watch(&mut self, session: &Session, application: &mut Application) -> Result {
+        let mut refusals = ProblemLog::new(self.context, "handover".into());
+        let (mut start_at, mut delay) = (Instant::now(), Duration::ZERO);
+        while !application.poll()? {
+            if start_at <= Instant::now() && !self.poll_worker() {
+                let has_lasted = start_at.elapsed() > MAX_RESTART_DELAY;
+                delay = if has_lasted {
+                    MIN_RESTART_DELAY
+                } else {
+                    (delay * 2).clamp(MIN_RESTART_DELAY, MAX_RESTART_DELAY)
+                };
+                start_at = Instant::now() + delay;
+            }
+            let (Some((url, by)), Some(worker)) = (self.leases.request(session)?, &self.worker) else { continue };
+            match worker.link.call(ToWorker::CheckHandover, HANDOVER_TIMEOUT) {
+                Ok(()) => {
+                    log(self.context, "info", &url, &format!("stopping the application for a handover to {by}"));
+                    break;
+                }
+                Err(Failure { message, .. }) => {
+                    refusals.set(vec![format!("{by} must wait, because it would miss commits: {message}")]);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false if the worker has ended, or cannot be started.
+    fn poll_worker(&mut self) -> bool {
+        match self.worker().map(|worker| worker.event(Duration::ZERO)) {
+            Ok(None | Some(Event::Prepared { .. })) => {}
+            Ok(Some(Event::Died { failure, is_fault })) => self.discard_worker(&failure, is_fault),
+            Ok(Some(Event::Finished(Err(failure)))) | Err(failure) => self.discard_worker(&failure, false),
+            Ok(Some(Event::Finished(Ok(())))) => self.worker = None,
+        }
+        self.worker.is_some()
+    }
+
+    /// Returns the worker, which is started if there is none.
+    fn worker(&mut self) -> Result<&mut WorkerProcess> {
+        let start = || {
+            WorkerProcess::start(self.assignment.clone(), self.leases.clone())
+                .inspect(|worker| self.dashboard.forward_to(worker.link.clone()))
+        };
+        let worker = self.worker.take().map_or_else(start, Ok)?;
+        Ok(self.worker.insert(worker))
+    }
+
+    fn discard_worker(&mut self, failure: &Failure, is_fault: bool) {
+        log(self.context, "error", "process", &format!("{}; restarting the worker", failure.message));
+        (self.worker, self.assignment.checks_stores) = (None, is_fault);
+    }
+}
+
+/// An application needs the key only if it opens a store.
+fn hidden_variables(config: &Config) -> &'static [&'static str] {
+    let is_plain = !config.database.is_empty() && config.database.iter().all(|service| service.file.is_some());
+    if is_plain { &["MANIAC_KEY", "MANIAC_KEYFILE"] } else { &[] }
+}
