@@ -82,17 +82,17 @@ def rates(name, change):
 
 
 def publication(files):
-    """Returns the median seconds of a flush without and with Iceberg, and the bytes published."""
+    """Returns the median seconds of a maintenance step without and with Iceberg, and the bytes published."""
     db, mirrors = create(f"files{files}", files * 300)
     for mirror in mirrors:
         mirror.time("CALL maniac_map('m', 't', computed := {part: '(id - 1) // 300'}, partition_by := ['part'])")
-        mirror.time("CALL maniac_maintain('m', step := 'flush')")
+        mirror.time("CALL maniac_maintain('m', step := 'merge')")
     times, before = ([], []), mirrors[1].published_bytes()
     for _ in range(ROUNDS):
         db.execute("DELETE FROM t WHERE id = ?", [random.randrange(files * 300) + 1])
         for mirror, own in zip(mirrors, times):
             mirror.apply()
-            own.append(mirror.time("CALL maniac_maintain('m', step := 'flush')"))
+            own.append(mirror.time("CALL maniac_maintain('m', step := 'merge')"))
     return *map(statistics.median, times), (mirrors[1].published_bytes() - before) / ROUNDS
 
 

@@ -113,7 +113,7 @@ def catalogs(dist):
 def plain(dist):
     with Mirror(dist, PROXY.catalog) as mirror:
         mirror.batch()
-        mirror.duck(f"{MAINTAIN}; CALL maniac_detach('shop'); USE lake.shop; SET ducklake_default_data_inlining_row_limit = 200")
+        mirror.duck(f"{MAINTAIN}; CALL maniac_detach('shop'); USE lake.shop")
         yield "a batch as UPDATEs in plain DuckLake, new catalog", mirror.cost(lambda: mirror.duck(mirror.second()), 5)
 
 

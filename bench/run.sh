@@ -14,7 +14,7 @@ make --no-print-directory setup-bench $build
 cargo build --release --locked --quiet --manifest-path bench/Cargo.toml
 bin=${CARGO_TARGET_DIR:-target}/release/maniac-bench
 # The yardstick of a cluster, which nothing else needs.
-case " ${*:-cluster} " in *" cluster "*)
+case " ${*:-cluster} " in *" cluster "* | *" regions "*)
     export MANIAC_ETCD="$PWD/target/bench/etcd/usr/bin/etcd"
     [ -x "$MANIAC_ETCD" ] || (cd target/bench && apt-get download -q etcd-server && dpkg -x etcd-server_*.deb etcd)
 esac
@@ -39,7 +39,7 @@ case " ${*:-tpc_views} " in *" tpc_views "*)
 esac
 cpu=$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -1)
 
-for what in ${*:-sqlite shapes speedtest1 follow large_file migrations clones undo events store writers delay hattrick cluster lake_cost iceberg scan analytics tenants keys tpc_views dashboard_views wide_tables routing pages memory monitoring}; do
+for what in ${*:-sqlite shapes speedtest1 follow large_file migrations clones undo events store writers delay hattrick cluster regions pipeline lake_cost lake_bucket iceberg scan query analytics tenants keys tpc_views dashboard_views wide_tables routing pages memory monitoring}; do
     load=$(cut -d' ' -f1-2 /proc/loadavg) began=$(date +%s)
     report=$("$bin" $(echo "$what" | tr '=' ' '))
     {

@@ -99,7 +99,7 @@ def measure(kind, step):
         con.execute(f"CALL maniac_attach({source}, schema := '{folder}__0', mode := 'streaming')")
     else:
         rows = con.execute(f"CALL maniac_attach_all({arguments}, combine := true, mode := 'streaming')").fetchall()
-        assert len(rows) == TENANTS and not any(row[-1] for row in rows), [row for row in rows if row[-1]][:1]
+        assert len(rows) == TENANTS and not any(row[-2] for row in rows), [row for row in rows if row[-2]][:1]
     found = {"attach": time.perf_counter() - start}
     if step == "resume":
         con.execute(f"CALL maniac_wait('{folder}')").fetchall()
