@@ -70,7 +70,7 @@ dist: ## build the packages into dist/packages/TARGET/; TARGET=aarch64-unknown-l
 manual: setup-manual ## build the manual as a website, into dist/manual/
 	$(PYTHON) tools/manual.py dist/manual
 
-demo: setup-demo build ## the main job on real data: 336,776 flights in SQLite, analysed in DuckDB while they change
+demo: setup-demo build ## the main job on real data: 336,776 flights from SQLite through three nodes into a DuckLake
 	$(PYTHON) tools/demo.py
 
 demo-trino: setup-trino build ## Trino answers TPC-H from Iceberg tables while SQLite changes them; needs micromamba

@@ -1,13 +1,16 @@
-"""`make demo`: flights of a year in SQLite, analysed in DuckDB while they change.
+"""`make demo`: flights of a year go from SQLite through three Raft nodes into a DuckLake.
 
 Drives the stock `sqlite3` and `duckdb` command lines; everything it does could be typed. What it makes lies in .demo/
 and is recreated each time.
 """
 
+import concurrent.futures
 import contextlib
+import itertools
 import pathlib
 import shlex
 import shutil
+import socket
 import statistics
 import subprocess
 import sys
@@ -19,8 +22,9 @@ from cli import Failed, Shell
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 TOOLS = ROOT / ".venv" / "tools"
+MANIAC = ROOT / "dist/bin/maniac"
 PLACE = ROOT / ".demo"
-STORE = "flights.maniac"
+NAMES = "abc"
 
 COLUMNS = """year INTEGER, month INTEGER, day INTEGER, dep_time INTEGER, sched_dep_time INTEGER, dep_delay INTEGER,
   arr_time INTEGER, sched_arr_time INTEGER, arr_delay INTEGER, carrier TEXT, flight INTEGER, tailnum TEXT, origin TEXT,
@@ -88,10 +92,10 @@ def step(text):
     print(f"\r   {text} ... done in {seconds:.1f} s" if sys.stdout.isatty() else f" done in {seconds:.1f} s", flush=True)
 
 
-def sqlite():
+def sqlite(name):
     shell = Shell("sqlite3", "-batch", "-init", "/dev/null", cwd=PLACE)
     shell.run(f".load '{ROOT / 'dist' / 'maniac'}'")
-    shell.run(f".open 'file:{STORE}?vfs=maniac'")
+    shell.run(f".open 'file:{name}.maniac?vfs=maniac'\n.timeout 60000")
     return shell
 
 
@@ -132,15 +136,51 @@ def import_flights(writer):
         writer.run(".mode csv\n.import --schema temp flights.csv raw")
         writer.run(f"INSERT INTO flights SELECT rowid, {values} FROM temp.raw; DROP TABLE temp.raw;")
     rows = number(writer, "SELECT count(*) FROM flights;")
-    size = sum(file.stat().st_size for file in (PLACE / STORE).rglob("*") if file.is_file())
+    size = sum(file.stat().st_size for file in (PLACE / "a.maniac").rglob("*") if file.is_file())
     say(f"   {rows:,} flights, store of {size / 1e6:.0f} MB at version {number(writer, 'SELECT maniac_head();')}")
     return rows
 
 
-def attach(analyst, rows):
+class Cluster:
+    """Three services on free ports. The member a has the data."""
+
+    def __init__(self, stack):
+        self.stack, self.processes = stack, {}
+        free = {name: socket.create_server(("127.0.0.1", 0)) for name in NAMES}
+        self.addresses = {name: f"127.0.0.1:{free[name].getsockname()[1]}" for name in NAMES}
+        members = ", ".join(f'{name} = "{address}"' for name, address in self.addresses.items())
+        for name in NAMES:
+            free[name].close()
+            config = f'[[database]]\nstore = "{name}.maniac"\n[database.cluster]\nname = "{name}"\nseed = "a"\nmembers = {{ {members} }}\n'
+            (PLACE / f"{name}.toml").write_text(config)
+        indented(config)
+
+    def start(self, names):
+        for name in names:
+            with open(PLACE / f"{name}.log", "a") as log:
+                self.processes[name] = self.stack.enter_context(subprocess.Popen([MANIAC, "serve", f"{name}.toml"], cwd=PLACE, stderr=log))
+            self.stack.callback(self.processes[name].terminate)
+        deadline = time.monotonic() + 180
+        for name in names:
+            run = lambda *command: subprocess.run([MANIAC, *command, f"{name}.maniac"], cwd=PLACE, capture_output=True, text=True)
+            while (status := run("cluster", "status")).returncode or (status := run("status")).returncode:
+                if time.monotonic() > deadline:
+                    raise Failed(f"node {name} is not healthy: {status.stderr}")
+                time.sleep(0.3)
+
+    def leader(self, shell):
+        shell.run(".mode list\n.headers off")
+        names = {address: name for name, address in self.addresses.items()}
+        while not (address := shell.run("SELECT address FROM maniac_cluster WHERE role = 'leader';")):
+            time.sleep(0.1)
+        return names[address]
+
+
+def attach(analyst, cluster, rows):
+    url = f"maniac://{','.join(cluster.addresses.values())}/main?cache_dir=cache"
     analyst.run("ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'lake_files');")
-    with step(f"CALL maniac_attach('{STORE}', lake := 'lake'): initial load of {rows:,} rows"):
-        analyst.run(f"CALL maniac_attach('{STORE}', lake := 'lake'); CALL maniac_wait('flights');")
+    with step(f"CALL maniac_attach('maniac://...', lake := 'lake'): initial load of {rows:,} rows"):
+        analyst.run(f"CALL maniac_attach('{url}', schema := 'flights', lake := 'lake'); CALL maniac_wait('flights');")
     copied = number(analyst, "SELECT count(*) FROM lake.flights.flights;")
     if copied != rows:
         raise Failed(f"the mirror has {copied} rows instead of {rows}")
@@ -172,21 +212,67 @@ def change(writer, analyst):
         delay = seconds_until(analyst, committed, f"SELECT count(*) FROM {flights} WHERE {gone};", 0)
         count = number(writer, "SELECT changes();")
         say(f"   {count:,} rows {what}; DuckDB, open all the while, showed it {delay * 1000:.0f} ms after the commit")
-        say()
-    delays = []
-    for n in range(1, 21):
-        committed = commit(writer, f"UPDATE flights SET minute = {n} WHERE id = 1;")
-        delays.append(seconds_until(analyst, committed, f"SELECT minute FROM {flights} WHERE id = 1;", n))
-    say(
-        f"   20 single-row updates, each waited for: {statistics.median(delays) * 1000:.0f} ms in the middle, "
-        f"{max(delays) * 1000:.0f} ms at most (micro-batches of up to 100 ms; mode := 'streaming' is faster)"
-    )
+
+
+def fail_over(cluster, writer, analyst):
+    leader = cluster.leader(writer)
+    survivor, first = sqlite(NAMES.replace(leader, "")[0]), 1_000_000
+    acknowledged, ages, done = [], [], threading.Event()
+
+    def book():
+        while not done.wait(0.02):
+            # The outcome of a failed commit may be unknown, so the statement is idempotent.
+            with contextlib.suppress(Failed):
+                acknowledged.append(commit(survivor, f"INSERT OR IGNORE INTO flights(id, carrier) VALUES ({first + len(acknowledged)}, 'UA');"))
+
+    def observe(bookings):
+        goal, deadline = len(acknowledged) + bookings, time.monotonic() + 120
+        while len(acknowledged) < goal:
+            if time.monotonic() > deadline:
+                raise Failed("the cluster accepts no commits: see .demo/*.log")
+            asked = time.perf_counter()
+            missing = acknowledged[number(analyst, booked):]
+            ages.append(max(0, asked - missing[0]) if missing else 0)
+            time.sleep(0.2)
+
+    booked = f"SELECT count(*) FROM lake.flights.flights WHERE id >= {first};"
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        booking = pool.submit(book)
+        try:
+            observe(100)
+            say(f"   a follower has added {len(acknowledged)} flights, one at a time; kill -9 of the leader, node {leader}")
+            cluster.processes[leader].kill()
+            observe(150)
+        finally:
+            done.set()
+        booking.result()
+    pause = max(after - before for before, after in itertools.pairwise(acknowledged))
+    say(f"   node {cluster.leader(survivor)} leads now; the writer paused for {pause:.1f} s")
+    say(f"   the lake's lag: median {statistics.median(ages):.1f} s, max {max(ages):.1f} s (tiered := true gives milliseconds)")
+    seconds_until(analyst, time.perf_counter(), booked.replace(";", f" AND id < {first + len(acknowledged)};"), len(acknowledged))
+    say(f"   the lake has all {len(acknowledged)} acknowledged flights")
+    survivor.close()
+    with step(f"node {leader} starts again, and catches up"):
+        cluster.start(leader)
+
+
+def compare(writer):
+    reader = Shell(TOOLS / "duckdb", "-batch", "-init", "/dev/null", cwd=PLACE)
+    reader.run(f"LOAD '{TOOLS / 'ducklake.duckdb_extension'}'; ATTACH 'ducklake:lake.ducklake' AS lake (READ_ONLY);")
+    with step("comparing every value with an export of SQLite's table"):
+        writer.run(".mode csv\n.headers off\n.once expected.csv\nSELECT * FROM main.flights;")
+        reader.run("CREATE VIEW actual AS FROM lake.flights.flights; CREATE TABLE expected AS FROM actual LIMIT 0; COPY expected FROM 'expected.csv' (HEADER false);")
+        differing = number(reader, "SELECT count(*) FROM ((FROM actual EXCEPT ALL FROM expected) UNION ALL (FROM expected EXCEPT ALL FROM actual));")
+    if differing:
+        raise Failed(f"{differing} rows differ between SQLite and the lake")
+    say(f"   all {number(reader, 'SELECT count(*) FROM actual;'):,} rows are equal")
+    reader.close()
 
 
 def branch(writer, analyst):
     with step("SELECT maniac_branch_create('what_if')"):
         writer.run("SELECT maniac_branch_create('what_if');")
-    writer.run(f"ATTACH 'file:{STORE}?vfs=maniac&branch=what_if' AS what_if;")
+    writer.run("ATTACH 'file:a.maniac?vfs=maniac&branch=what_if' AS what_if;")
     say("   sqlite> DELETE FROM what_if.flights WHERE dep_delay > 60;")
     writer.run("DELETE FROM what_if.flights WHERE dep_delay > 60;")
     writer.run(".mode box\n.headers on")
@@ -206,7 +292,7 @@ def branch(writer, analyst):
 
 def maniac(*arguments):
     say(f"   $ maniac {shlex.join(arguments)}")
-    printed = subprocess.run([ROOT / "dist/bin/maniac", *arguments], cwd=PLACE, check=True, stdout=subprocess.PIPE, text=True).stdout
+    printed = subprocess.run([MANIAC, *arguments], cwd=PLACE, check=True, stdout=subprocess.PIPE, text=True).stdout
     indented(printed)
     return printed
 
@@ -238,33 +324,42 @@ def follow_plain_file(writer, analyst):
     application.close()
 
 
-def demo():
+def demo(stack):
     start = time.perf_counter()
     shutil.rmtree(PLACE, ignore_errors=True)
     PLACE.mkdir()
     heading("SQLite: a store")
-    writer = sqlite()
+    writer = sqlite("a")
     rows = import_flights(writer)
+    heading("Raft: three nodes")
+    cluster = Cluster(stack)
+    with step("maniac serve a.toml, b.toml and c.toml: founding the cluster, and copying the store"):
+        cluster.start(NAMES)
     heading("DuckDB: the same data in a DuckLake, kept fresh")
     analyst = duckdb()
-    attach(analyst, rows)
+    attach(analyst, cluster, rows)
     heading("Three questions")
     ask(writer, analyst)
     heading("Changes, while DuckDB is open")
     change(writer, analyst)
+    heading("The leader dies under load")
+    fail_over(cluster, writer, analyst)
     heading("A branch")
     branch(writer, analyst)
     heading("A plain SQLite file, followed without changing its application")
     follow_plain_file(writer, analyst)
     analyst.close()
+    heading("The lake, read by a DuckDB without Maniac")
+    compare(writer)
     writer.close()
     say()
-    say(f"Done in {time.perf_counter() - start:.0f} s. Everything lies in {PLACE.relative_to(ROOT)}/: open it with")
-    say(f"  sqlite3 -cmd '.load dist/maniac' -cmd \".open 'file:{PLACE.name}/{STORE}?vfs=maniac'\"")
+    say(f"Done in {time.perf_counter() - start:.0f} s. Everything lies in {PLACE.relative_to(ROOT)}/: read it with")
+    say(f"  sqlite3 -cmd '.load dist/maniac' -cmd \".open 'file:{PLACE.name}/a.maniac?vfs=maniac'\"")
 
 
 if __name__ == "__main__":
     try:
-        demo()
+        with contextlib.ExitStack() as services:
+            demo(services)
     except Failed as error:
         sys.exit(f"\ndemo: {error}")

@@ -114,7 +114,7 @@ class Wheel(Environment):
         self.assertNotIn("test-", self.sh("maniac branch shop.maniac"))
 
     def test_the_runnable_examples(self):
-        programs = sorted(ROOT.glob("clients/examples/*"))
+        programs = sorted(ROOT.glob("clients/examples/*.*"))
         self.assertTrue(programs)
         for program in programs:
             expected = re.sub(r"(?m)^# ", "", program.read_text().split("# Output:\n")[1])
@@ -166,6 +166,7 @@ class Users{0}({1}):
         User.objects.create(username="ada")
         self.assertEqual(User.objects.count(), 1)
         self.assertIn("test_db", connection.cursor().execute("SELECT path FROM maniac_store").fetchone()[0])
+        self.assertEqual(connection.cursor().execute("PRAGMA maniac_read").fetchone(), ("linearizable",))
 """
         imports = "from django.contrib.auth.models import User\nfrom django.db import connection\nfrom django.test import *\n"
         self.write("site1/tests.py", imports + "".join(case.format(*pair) for pair in enumerate(["TestCase", "TransactionTestCase"] * 2)))

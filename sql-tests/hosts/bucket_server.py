@@ -1,4 +1,4 @@
-"""Uploads, verifies, restores and takes over a store on a real server: EXTENSION seaweedfs|azurite."""
+"""Uploads, verifies, restores and takes over a store on a real server: EXTENSION SERVER."""
 
 import base64
 import contextlib
@@ -9,8 +9,12 @@ import subprocess
 import sys
 import tempfile
 import time
+from pathlib import Path
 
 EXTENSION, SERVER = sys.argv[1:]
+KEY, SECRET = "GK" + os.urandom(12).hex(), os.urandom(32).hex()
+IGNORES_CONDITIONS = SERVER in ("garage", "rclone")
+OPTIONS = json.dumps({"single_writer": IGNORES_CONDITIONS})
 DIGEST = "SELECT hex(sha3_query('SELECT * FROM t'))"
 
 
@@ -19,18 +23,64 @@ def free_ports(count):
         return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
 
 
-def seaweedfs():
+def s3(command, port, prepare=None):
     """Returns the server's command, a URL, and functions that create the bucket and delete a pack."""
     import boto3
 
+    endpoint = f"http://127.0.0.1:{port}"
+    os.environ.update(AWS_ENDPOINT_URL=endpoint, AWS_ACCESS_KEY_ID=KEY, AWS_SECRET_ACCESS_KEY=SECRET)
+    bucket = boto3.resource("s3", endpoint_url=endpoint, region_name="us-east-1").Bucket("backups")
+
+    def create():
+        if prepare:
+            prepare()
+        bucket.create()
+        if SERVER == "versioned_minio":
+            bucket.Versioning().enable()
+
+    return command, "s3://backups/shop", create, lambda: max(bucket.objects.all(), key=lambda o: o.size).delete()
+
+
+def seaweedfs():
     names = [f"{part}.port{grpc}" for part in ("s3", "master", "volume", "filer") for grpc in ("", ".grpc")]
     ports = dict(zip(names, free_ports(len(names))))
-    endpoint = f"http://127.0.0.1:{ports['s3.port']}"
-    os.environ.update(AWS_ENDPOINT_URL=endpoint, AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test")
-    bucket = boto3.resource("s3", endpoint_url=endpoint, region_name="us-east-1").Bucket("backups")
     command = "weed server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3 -s3.port.iceberg=0 -volume.max=100".split()
     command += ["-master.volumeSizeLimitMB=100", *(f"-{name}={port}" for name, port in ports.items())]
-    return command, "s3://backups/shop", bucket.create, lambda: max(bucket.objects.all(), key=lambda o: o.size).delete()
+    return s3(command, ports["s3.port"])
+
+
+def minio():
+    (port,) = free_ports(1)
+    os.environ.update(MINIO_ROOT_USER=KEY, MINIO_ROOT_PASSWORD=SECRET, MINIO_BROWSER="off", MINIO_UPDATE="off")
+    return s3(f"minio server data --certs-dir certs --address 127.0.0.1:{port}".split(), port)
+
+
+versioned_minio = minio
+
+
+def rclone():
+    (port,) = free_ports(1)
+    os.mkdir("data")
+    return s3(f"rclone serve s3 data --addr 127.0.0.1:{port} --auth-key {KEY},{SECRET}".split(), port)
+
+
+def garage():
+    port, rpc = free_ports(2)
+    Path("garage.toml").write_text(f"""
+        metadata_dir = "meta"
+        data_dir = "data"
+        db_engine = "sqlite"
+        replication_factor = 1
+        rpc_bind_addr = "127.0.0.1:{rpc}"
+        rpc_public_addr = "127.0.0.1:{rpc}"
+        rpc_secret = "{SECRET}"
+        s3_api = {{ s3_region = "us-east-1", api_bind_addr = "127.0.0.1:{port}" }}""")
+    os.environ["GARAGE_CONFIG_FILE"] = "garage.toml"
+    script = f"""garage layout assign -z one -c 1G $(garage node id -q | cut -d@ -f1)
+        garage layout apply --version 1
+        garage key import --yes {KEY} {SECRET}
+        garage key allow --create-bucket {KEY}"""
+    return s3(["garage", "server"], port, lambda: subprocess.run(["sh", "-ec", script], check=True, capture_output=True))
 
 
 def azurite():
@@ -59,17 +109,29 @@ def sql(store, statements, error=""):
 
 
 def check(url, delete_largest):
+    sql("a", f"SELECT maniac_remote_probe('{url}')", error="single_writer" if IGNORES_CONDITIONS else "")
+    warnings = json.loads(sql("a", f"SELECT maniac_remote_probe('{url}', '{OPTIONS}')"))["warnings"]
+    assert ["versioning" in warning for warning in warnings] == [True] * (SERVER == "versioned_minio"), warnings
     sql("a", "CREATE TABLE t AS SELECT randomblob(3000) AS x FROM generate_series(1, 10000); SELECT maniac_gc()")
-    first = sql("a", f"SELECT maniac_remote('{url}'); {DIGEST}")
+    first = sql("a", f"SELECT maniac_remote('{url}', '{OPTIONS}'); {DIGEST}")
     second = sql("a", f"UPDATE t SET x = randomblob(3000) WHERE rowid % 10 = 0; {DIGEST}")
     delete_largest()
     assert len(json.loads(sql("a", "SELECT maniac_remote_verify()"))["repaired"]) == 1
     sql("a", f"""SELECT maniac_restore('{url}', 'b'), maniac_restore('{url}', 'c', 1, '{{"fetch": "on_demand"}}')""")
     assert (sql("b", DIGEST), sql("c", DIGEST)) == (second, first)
-    third = sql("b", f"SELECT maniac_remote('{url}'); DELETE FROM t WHERE rowid > 9; SELECT maniac_gc_remote(); {DIGEST}")
+    third = sql("b", f"SELECT maniac_remote('{url}', '{OPTIONS}'); DELETE FROM t WHERE rowid > 9; SELECT maniac_gc_remote(); {DIGEST}")
     sql("a", "DELETE FROM t; SELECT maniac_wait_remote()", error=url)
     sql("b", f"SELECT maniac_restore('{url}', 'd')")
     assert sql("d", DIGEST) == third
+
+
+def check_run(url):
+    """Each instance begins on an empty disk, and adds a row."""
+    insert = "PRAGMA busy_timeout = 60000; CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES (1); SELECT count(*) FROM t"
+    for count in "123":
+        run = [Path(EXTENSION).parent / "bin/maniac", "run", f"{count}.db", "--remote", url, "--options", OPTIONS]
+        done = subprocess.run([*run, "--", "sqlite3", f"{count}.db", insert], capture_output=True, text=True, timeout=600)
+        assert done.returncode == 0 and done.stdout.split()[-1] == count, done
 
 
 with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
@@ -85,6 +147,7 @@ with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
                         raise
                     time.sleep(1)
             check(url, delete_largest)
+            check_run(url + "-run")
         finally:
             server.kill()
 print(f"{SERVER}: passed")

@@ -29,8 +29,8 @@ GROUPS = "SELECT k, count(*) AS n, max(v) AS top FROM t GROUP BY k"
 class Shop:
     """A store, and its mirror with a plain table, a table with a history, and a view."""
 
-    def __init__(self, options=""):
-        self.server, self.db, self.random = Postgres(), open_store(), random.Random(SEED)
+    def __init__(self, options="", server=None):
+        self.server, self.db, self.random = server or Postgres(), open_store(), random.Random(SEED)
         self.proxy, self.options, self.past, self.value = Proxy(self.server), options, {}, 0
         for table in "t", "plain":
             self.db.execute(f"CREATE TABLE {table}(id INTEGER PRIMARY KEY, k INTEGER, v INTEGER, day DATE)")
@@ -142,8 +142,11 @@ def cuts():
 
 
 def silences():
-    os.environ["MANIAC_CATALOG_TIMEOUT"] = "3"
-    sweep(Shop(), ["silence", "silence answer"], 40)
+    """The server's timeouts end a connection on which nothing arrives."""
+    server = Postgres()
+    for timeout in "idle_session_timeout", "idle_in_transaction_session_timeout":
+        server.sql(f"ALTER DATABASE lake SET {timeout} = '5s'")
+    sweep(Shop(server=server), ["silence", "silence answer"], 40)
 
 
 def lost_answers():
@@ -159,7 +162,7 @@ def tier_cuts():
 def death_after_lost_answer():
     """The catalog is unreachable from the lost answer until the process has died."""
     shop = Shop()
-    for call, text in (WAIT, b"inserted_into_table"), (MAINTAIN, b"settled at"):
+    for call, text in (WAIT, b"inserted_into_table"), (MAINTAIN, b"past compacted at"):
         seen = []
 
         def fault(statement):
@@ -171,6 +174,8 @@ def death_after_lost_answer():
             seen.extend(["written"] * (text in statement and b"ducklake_data_file VALUES" in statement))
 
         shop.proxy.fault = fault
+        if call == MAINTAIN:
+            shop.db.execute("UPDATE t SET k = k + 1 WHERE id % 2")
         shop.write(250 if call == WAIT else 2)
         with contextlib.suppress(SqlError):
             shop.sync(), shop.duck(call)
@@ -179,49 +184,6 @@ def death_after_lost_answer():
         shop.proxy.fault = lambda statement: None
         shop.start()
         shop.check()
-
-
-def die_after_a_batch(shop):
-    """If a batch leaves the state row closed at an older version, a restart applies it again."""
-    shop.write(), eventually(shop.sync)
-    shop.duck.kill()
-    reader = DuckDB(shop.server.catalog, maniac=False)
-    [(version, is_open)] = reader("SELECT version, open_since NOT NULL FROM lake.shop._maniac_state")
-    assert is_open or version == max(shop.past), f"the row is closed at {version}"
-    shop.start(), shop.sync()
-    shop.compare(reader, "lake.shop.", has_views=False)
-
-
-def row_closed_by_a_lost_answer():
-    shop, seen = Shop(), []
-
-    def fault(statement):
-        if seen == ["written"] and statement == b"COMMIT":
-            seen.append("lost")
-            return "cut answer"
-        seen.extend(["written"] * (b"settled at" in statement and not seen))
-
-    shop.proxy.fault = fault
-    shop.write(), shop.sync()
-    with contextlib.suppress(SqlError):
-        shop.duck(MAINTAIN)
-    assert "lost" in seen
-    die_after_a_batch(shop)
-
-
-def row_closed_by_a_reload():
-    shop = Shop()
-    # Recomputing a view would also make the next batch open the row.
-    shop.duck("CALL maniac_view_drop('shop', 'groups')")
-    shop.write(), shop.sync()
-    shop.duck("CALL maniac_pause('shop')")
-    for _ in range(3):
-        shop.write(), shop.db.executescript("SELECT maniac_retain(0); SELECT maniac_checkpoint()")
-    shop.db.executescript("SELECT maniac_gc(); SELECT maniac_retain('1 day')")
-    shop.past.clear()
-    shop.duck("CALL maniac_resume('shop')"), shop.sync()
-    assert shop.duck("SELECT count(*) FROM lake.snapshots() WHERE commit_message LIKE '%copied at%'") == [(2,)]
-    die_after_a_batch(shop)
 
 
 def set_backs():

@@ -121,7 +121,8 @@ def limits_of_renumbering():
         laptop.executescript(sql.format("'laptop'"))
 
     diverge("INSERT INTO sales VALUES ('tea'); INSERT INTO codes VALUES (NULL, NULL); CREATE TABLE seeds(id INTEGER PRIMARY KEY); INSERT INTO seeds VALUES (1)")
-    call(laptop, "pull", "renumber")
+    assert "seeds" in call(laptop, "pull", "renumber, dry run")["renumbered"]
+    call(laptop, "pull", "renumber, seeds=identified by (id)")
     assert [value(laptop, f"SELECT count(*) FROM {table}") for table in ("sales", "codes", "seeds")] == [2, 2, 1]
     for table, advice in ("single", "without the rule"), ("parent", "'ours' or 'theirs'"):
         diverge(f"INSERT INTO {table} VALUES (1, {{}})")

@@ -82,7 +82,7 @@ def gitea():
             catch_up()
             request("POST", f"{repo}/issues", title="later", assignees=["ada"])
             later = issue(3)
-            print(undo_deletion("app.db", "issue", "--counter", "repository.num_issues", "--yes", "--assume-locks"), "rows")
+            print(undo_deletion("app.db", "issue", "--rule", "repository.num_issues=sum", "--yes", "--assume-locks"), "rows")
             assert (issue(1), issue(3)) == (first, later)
             assert request("GET", repo)["open_issues_count"] == 3
             assert request("POST", f"{repo}/issues", title="last")["number"] == 4

@@ -58,7 +58,7 @@ def an_unchanged_file_is_not_read():
         before = bytes_read()
         maniac("sql", "app.db", "SELECT 1")
         assert bytes_read() - before < 10 << 20
-        assert resumes() and RESUME.stat().st_size < 5 * 20 * 256
+        assert resumes() and RESUME.stat().st_size < 20 * 256
         connect().execute("UPDATE t SET v = 1 WHERE id = 700").connection.close()
         assert not resumes() and resumes()
         with Service():
@@ -205,7 +205,7 @@ def an_interrupted_first_copy():
     """The process is killed, or fails, at the renames that make the first copy visible."""
     fill(create(), 18).close()
     subprocess.run(["cc", "-shared", "-fPIC", "-o", "renames.so", ROOT / "sql-tests/hosts/renames.c"], check=True)
-    for fault, step in ("KILL_AT_RENAME", 1), ("FAIL_FROM_RENAME", 3):
+    for fault, step in ("KILL_AT_RENAME", int(os.environ.get("MANIAC_STRIDE", 3))), ("FAIL_FROM_RENAME", 3):
         for number in itertools.count(4, step):
             environment = os.environ | {"LD_PRELOAD": "./renames.so", fault: str(number)}
             code = subprocess.run([MANIAC, "follow", "app.db", "--once"], env=environment, capture_output=True).returncode

@@ -166,6 +166,10 @@ def an_outage_pauses_the_follower():
             read_log_until(service.process, "following is paused")
         for _ in range(100):
             rewrite(app)
+        # The follower may have found space and caught up, so another commit arrives below min_free.
+        fill_disk()
+        os.truncate("other", max(os.path.getsize("other") - MB // 2, 0))
+        rewrite(app)
         fill_disk()
         eventually(has_state(db, "paused"))
         set_bucket_reachable(True)
@@ -381,6 +385,24 @@ def idle_stores_share_threads():
         script = [f".load {sys.argv[1]}", ".open file:39.maniac?vfs=maniac", "INSERT INTO t VALUES (1, 1)", ".shell kill -9 $PPID"]
         subprocess.run(["sqlite3", ":memory:", *script])
         eventually(lambda: "version 2\n" in pathlib.Path("39.maniac/SHIPPED").read_text())
+
+
+def a_fuse_mount():
+    os.mkdir("disk")
+    os.mkdir("share")
+    subprocess.run(["bindfs", "--no-allow-other", "disk", "share"], check=True)
+    try:
+        with contextlib.closing(create(name="share/app.db")) as app:
+            with Service("follow", "share/app.db", prefix=["env"]) as follower:
+                assert follower.first_line.startswith("maniac: warning:") and "is on FUSE" in follower.first_line
+                assert "is on FUSE" in maniac("status", "share/app.db")
+            app.execute("INSERT INTO t VALUES (1, 'mistake')")
+            assert "--assume-locks" in maniac("revert", "share/app.db", 2, "--apply", "--yes", code=1)
+            assert value(app, "SELECT count(*) FROM t") == 1
+            maniac("revert", "share/app.db", 2, "--apply", "--yes", "--assume-locks")
+            assert value(app, "SELECT count(*) FROM t") == 0
+    finally:
+        subprocess.run([shutil.which("fusermount3") or "fusermount", "-uz", "share"], check=True)
 
 
 run_case(globals())

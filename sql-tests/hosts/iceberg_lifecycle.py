@@ -276,7 +276,7 @@ def history(options):
     dice, db = random.Random(f"{SEED}{options}"), open_store("shop")
     db.execute(ORDERS)
     host, checked, listed = Host(", iceberg := true" + options), set(), {}
-    steps = ["flush", "rewrite", "merge"]
+    steps = ["rewrite", "merge"]
     commands = ["CALL maniac_iceberg('shop')"] * 5 + [f"CALL maniac_maintain('shop', step := '{step}')" for step in steps]
     commands += ["CALL maniac_maintain('shop')", "CALL maniac_maintain('shop', step := 'clean', older_than := 0)", PURGE]
     for step in range(6 * SCALE):

@@ -149,7 +149,8 @@ def cluster_health():
             survivors.append(url)
         with others[0].suspended(), others[1].suspended():
             for url in survivors:
-                assert "quorum" in health(url, 503) and scrape(url)["cluster_has_leader"] == [0]
+                eventually(lambda: scrape(url)["cluster_has_leader"] == [0])
+                assert "quorum" in health(url, 503)
         for url in survivors:
             health(url, 200)
 
@@ -211,8 +212,8 @@ def real_prometheus():
                 eventually(lambda: query(panel["targets"][0]["expr"].replace("$__rate_interval", "1m")))
             scraped = lambda: {row["metric"]["__name__"] for row in query('{__name__=~"maniac_.*"}')}
             documented = set(re.findall(r"^\| `(maniac_\w+)` \|", (ROOT / "docs/monitoring.md").read_text(), re.MULTILINE))
-            # Only a node other than the leader has a last contact.
-            expected = documented - {"maniac_cluster_node_last_contact_seconds"}
+            # Only a node other than the leader has a last contact. cluster_services.py has certificates.
+            expected = documented - {"maniac_cluster_node_last_contact_seconds", "maniac_cluster_certificate_expires_in_seconds"}
             eventually(lambda: scraped() >= expected)
             assert scraped() <= documented
             rules = " ".join(re.findall("expr: (.*)", (CONFIG / "alerts.yml").read_text()))

@@ -49,7 +49,7 @@ CREATE TRIGGER edited AFTER UPDATE OF title, body ON notes BEGIN
 END;
 SELECT maniac_merge_rule('folders.note_count', 'sum'), maniac_merge_rule('notes.views', 'sum'),
     maniac_merge_rule('notes.updated_at', 'max'), maniac_merge_rule('notes.title', 'newest by updated_at'),
-    maniac_merge_rule('settings', 'local');
+    maniac_merge_rule('settings', 'local'), maniac_merge_rule('tags', 'identified by (name)');
 """
 UPGRADES = [
     "ALTER TABLE notes ADD slug TEXT; UPDATE notes SET slug = upper(name)",
@@ -150,7 +150,7 @@ class Device:
             self.delete("DELETE FROM tags WHERE id = ?", self.pick("tags")[0])
 
     def sync(self):
-        """Only another release than the origin's may stop a pull."""
+        """Only another release than the origin's may stop a pull. A listed counter is recomputed."""
         before, may_wait = call(self.db, "head"), self.release() != self.simulation.origin_release
         try:
             call(self.db, "pull", self.policy)
@@ -158,6 +158,8 @@ class Device:
             assert may_wait and "upgrade" in str(error), (error, rows(self.db, "SELECT * FROM maniac_conflicts"))
             assert call(self.db, "head") == before
         else:
+            if rows(self.db, "SELECT 1 FROM maniac_conflicts WHERE kind = 'counter' AND key ->> 'name' = 'note_count'"):
+                self.db.execute("UPDATE folders SET note_count = (SELECT count(*) FROM notes WHERE folder = folders.id)")
             call(self.db, "push")
             self.simulation.origin_release = self.release()
         self.check()

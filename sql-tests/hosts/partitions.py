@@ -2,7 +2,9 @@
 
 import contextlib
 import json
+import os
 import pathlib
+import signal
 import socket
 import sqlite3
 import subprocess
@@ -26,6 +28,7 @@ class Cluster:
 
     def __init__(self, stack, election_timeout):
         self.blocked, self.processes, self.keys, addresses = set(), {}, 0, {}
+        self.handshake_seconds = 0
         maniac("sql", "1.maniac", "--create", "CREATE TABLE t(k INTEGER PRIMARY KEY)")
         for node in NODES:
             proxy, port = socket.create_server(("127.0.0.1", 0)), free_port()
@@ -63,6 +66,7 @@ class Cluster:
                 spawn(self.forward, server, client, (sender, node, "responses"))
 
     def forward(self, source, target, link):
+        time.sleep(self.handshake_seconds)
         with contextlib.suppress(OSError):
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(65536):
@@ -86,7 +90,7 @@ class Cluster:
     def refuses(self, node, reason=""):
         fails(lambda: self.db[node].execute("INSERT INTO t VALUES (-1)"), "locked")
         error = value(self.db[node], "SELECT maniac_last_error()")
-        assert "no leader with a majority answers" in error and reason in error, error
+        assert "the cluster granted no write lock" in error and reason in error, error
 
     def only_healthy(self, *nodes):
         for node in sorted(NODES, key=nodes.__contains__):
@@ -109,7 +113,10 @@ def cluster(election_timeout="1500 ms"):
 
 def follower_cannot_connect():
     with cluster("20 seconds") as nodes:
+        nodes.db[2].execute("BEGIN IMMEDIATE")
         nodes.block((2, 1))
+        nodes.write(1)
+        nodes.db[2].execute("ROLLBACK")
         nodes.refuses(2)
         nodes.only_healthy(1, 3)
         nodes.refuses(2, "node 1 is not responding at 127.0.0.1")
@@ -139,6 +146,14 @@ def no_successor():
         nodes.only_healthy(1)
         assert nodes.leader(1) == 1
         nodes.refuses(3)
+
+
+def slow_handshakes():
+    with contextlib.ExitStack() as stack:
+        nodes = Cluster(stack, "400 ms")
+        nodes.handshake_seconds, leader = 1, eventually(lambda: nodes.leader(1))
+        os.kill(nodes.processes[leader], signal.SIGKILL)
+        nodes.write(*set(NODES) - {leader})
 
 
 def lost_responses():

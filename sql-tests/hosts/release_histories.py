@@ -157,7 +157,13 @@ def step(empty, upgrade, rng, counts):
             call(b, "pull")
         except sqlite3.Error as error:
             listed = rows(b, "SELECT table_name, kind, key, new, current, reason FROM maniac_conflicts")
-            return ("stopped", listed) if listed and content(b, known) == before else ("wrong", error)
+            if not listed or content(b, known) != before:
+                return "wrong", error
+            try:
+                call(b, "pull", "ours, dry run"), call(b, "pull", "theirs")
+            except sqlite3.Error as error:
+                return "wrong", f"no policy resolves it: {error}"
+            return "stopped", listed
         call(b, "push") and call(a, "pull")
         found, expected = content(a, known), content(plain, known)
         return ("equal", None) if found == expected == content(b, known) else ("wrong", (found - expected, expected - found))

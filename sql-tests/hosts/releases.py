@@ -22,16 +22,9 @@ CONVERT = "UPDATE item SET price = price * 100"
 # Each upgrade has a table and a column to edit afterwards, and a query.
 UPGRADES = [
     (CONVERT, "item SET price", "* FROM item"),
-    (REBUILD, "item SET cents", "* FROM item"),
-    ("ALTER TABLE item RENAME price TO cost; ALTER TABLE item RENAME TO goods", "goods SET cost", "* FROM goods"),
-    ("ALTER TABLE item ADD slug; UPDATE item SET slug = '/' || upper(name)", "item SET slug", "* FROM item"),
-    ("CREATE TABLE cents(id PRIMARY KEY, n); INSERT INTO cents SELECT id, price * 100 FROM item; ALTER TABLE item DROP price",
-     "cents SET n", "* FROM cents LEFT JOIN item USING (id)"),
-    ("ALTER TABLE item ADD uid; ALTER TABLE item ADD at; UPDATE item SET uid = hex(randomblob(8)), at = strftime('%Y-%m-%d %H:%M:%f')",
-     "item SET uid", "id, name, price, length(uid), length(at) FROM item"),
-    ("INSERT INTO item VALUES ('seed', 'salt', 0), (hex(randomblob(8)), 'sugar', 0)", "item SET price", "name, price FROM item"),
-    ("""CREATE TABLE role(id TEXT PRIMARY KEY, name, at); INSERT INTO role VALUES (hex(randomblob(8)), 'admin', strftime('%Y-%m-%d %H:%M:%f'))""",
-     "item SET price", "item.*, role.name FROM item, role"),
+    (REBUILD.replace("cents", "price"), "item SET price", "* FROM item"),
+    ("ALTER TABLE item RENAME name TO title; ALTER TABLE item RENAME TO goods", "goods SET price", "* FROM goods"),
+    ("INSERT INTO item VALUES ('seed', 'salt', 0)", "item SET price", "* FROM item"),
     ("""CREATE VIRTUAL TABLE search USING fts5(name, content = item); INSERT INTO search(search) VALUES ('rebuild')""",
      "item SET price", "name FROM search('xigua OR yam OR apricot OR bread OR dates')"),
 ]  # fmt: skip
@@ -76,7 +69,7 @@ def assert_refused(db, message):
 
 def same_upgrade():
     scripts = [(release(2, sql), *rest) for sql, *rest in UPGRADES]
-    scripts += [(f"{sql}; PRAGMA user_version = 2;", *rest) for sql, *rest in UPGRADES[:6]]
+    scripts += [(f"{sql}; PRAGMA user_version = 2;", *rest) for sql, *rest in UPGRADES[1:3]]
     scripts += [(f"{sql};", *rest) for sql, *rest in UPGRADES[1:3]]
     for (upgrade, column, query), edits in itertools.product(scripts, [EDITS, EDITS[::-1]]):
         print(upgrade, edits)
@@ -90,8 +83,34 @@ def same_upgrade():
         assert_same(a, b)
 
 
+def undecided_upgrades():
+    """Each upgrade is a conflict. It merges with the options, and the corrections of what is listed."""
+    for upgrade, reason, options, correction, query in [
+        (release(2, REBUILD), "different results", ["abort", '{"item.price": "cents"}'], "", "* FROM item"),
+        (release(2, "ALTER TABLE item RENAME price TO cost; ALTER TABLE item RENAME TO goods"),
+         "different results", ["abort", '{"item.price": "cost"}'], "", "* FROM goods"),
+        (release(2, "ALTER TABLE item ADD slug; UPDATE item SET slug = upper(name)"), "1 conflict", ["ours"], "", "* FROM item"),
+        (release(2, "ALTER TABLE item ADD uid; UPDATE item SET uid = hex(randomblob(8))"),
+         "item.uid=theirs", ["item.uid=theirs"], "", "id, name, price, length(uid) FROM item"),
+        (release(2, "INSERT INTO item VALUES (hex(randomblob(8)), 'sugar', 0)"),
+         "on one side only", ["theirs"], "DELETE FROM item WHERE id = (SELECT max(key ->> 'id') FROM maniac_conflicts)", "name, price FROM item"),
+        (release(2, "CREATE TABLE cents(id PRIMARY KEY REFERENCES item ON DELETE CASCADE, n); INSERT INTO cents SELECT id, price * 100 FROM item"),
+         "on one side only", ["theirs"], "UPDATE cents SET n = 1100 WHERE id IN (SELECT key ->> 'id' FROM maniac_conflicts WHERE current LIKE '%1100%')", "* FROM cents"),
+        (f"{CONVERT}; PRAGMA user_version = 2;", "4 conflicts", ["item.price=max, ours"], "DELETE FROM item WHERE id = 'b'", "* FROM item"),
+    ]:  # fmt: skip
+        print(upgrade)
+        a, b = devices()
+        a.executescript(EDITS[0] + upgrade + "SELECT maniac_push()")
+        b.executescript(EDITS[1] + upgrade)
+        fails(lambda b=b: call(b, "pull"), reason)
+        call(b, "pull", *options)
+        b.executescript(correction)
+        sync(b, a)
+        assert_as_plain(a, "".join([SETUP, *EDITS, upgrade]), query)
+
+
 def orders_of_upgrades():
-    two, three, between = release(2, CONVERT), release(3, REBUILD), "UPDATE item SET price = 42 WHERE id = 'e';"
+    two, three, between = release(2, CONVERT), release(3, UPGRADES[1][0]), "UPDATE item SET price = 42 WHERE id = 'e';"
     for is_lost in False, True:
         a, b = devices()
         a.executescript(EDITS[0] + two + between + three)
@@ -172,25 +191,27 @@ def automatic_ids():
     ]
     indexed = "note.text, search.text FROM search LEFT JOIN note ON id = search.rowid"
     upgrades = [
-        ("ALTER TABLE note ADD colour", indexed),
-        ("UPDATE note SET text = upper(text)", indexed),
-        ("INSERT INTO note(text) VALUES ('welcome')", indexed),
-        (
-            "CREATE TABLE body(id INTEGER PRIMARY KEY, note REFERENCES note, text); INSERT INTO body SELECT NULL, * FROM note",
-            "body.text, note.text FROM body LEFT JOIN note ON note = note.id",
-        ),
+        "ALTER TABLE note ADD colour",
+        "UPDATE note SET text = upper(text)",
+        "INSERT INTO note(text) VALUES ('welcome')",
+        "CREATE TABLE body(id INTEGER PRIMARY KEY, note REFERENCES note, text); INSERT INTO body SELECT NULL, * FROM note",
     ]
-    for (upgrade, query), order in itertools.product(upgrades, [edits, edits[::-1]]):
+    for upgrade, order in itertools.product(upgrades, [edits, edits[::-1]]):
         print(upgrade, order)
         a, b = devices(setup)
         a.executescript(order[0] + release(2, upgrade) + "SELECT maniac_push()")
         b.executescript(order[1] + release(2, upgrade))
-        if "body" in upgrade and order is edits:
-            # The id of a body that this clone has deleted belongs to another body here.
-            fails(lambda b=b: call(b, "pull", "renumber"), "the upgrade gave different results")
+        if "INSERT" in upgrade:
+            # The upgrade's rows have other ids on each side.
+            fails(lambda b=b: call(b, "pull", "renumber"), "the upgrade")
+        call(b, "pull", "renumber, theirs" if "INSERT" in upgrade else "renumber")
+        if "body" in upgrade:
+            wrong = rows(b, "SELECT body.id FROM body LEFT JOIN note ON note = note.id WHERE body.text IS NOT note.text")
+            assert set(wrong) <= set(rows(b, "SELECT key ->> 'id' FROM maniac_conflicts WHERE table_name = 'body'"))
+            assert rows(b, "SELECT id FROM note EXCEPT SELECT note FROM body") == []
             continue
-        call(b, "pull", "renumber")
-        assert_as_plain(b, "".join([setup, *order, upgrade]), query)
+        b.execute("DELETE FROM note WHERE id IN (SELECT key ->> 'id' FROM maniac_conflicts)")
+        assert_as_plain(b, "".join([setup, *order, upgrade]), indexed)
         b.execute("INSERT INTO search(search) VALUES ('integrity-check')")
 
 
@@ -214,12 +235,13 @@ def lookup_tables():
         a.executescript(first + release(2, extract))
         b.executescript(second + release(2, extract) + later)
         if way == "branch":
-            call(b, "merge_rule", "kind", "renumber")
+            call(b, "merge_rule", "kind", "identified by (name)")
             call(b, "merge", "dev")
         else:
             sync(a)
             fails(lambda b=b: call(b, "pull"), "numbered its rows differently")
-            assert call(b, "pull", way)["conflicts"] == 1, rows(b, "SELECT * FROM maniac_conflicts")
+            assert call(b, "pull", f"{way}, dry run")["conflicts"] > 0
+            assert call(b, "pull", "kind=identified by (name)")["conflicts"] == 0, rows(b, "SELECT * FROM maniac_conflicts")
         assert_as_plain(b, f"{setup}{first}{second}{extract};{later}", "pet.id, name FROM pet LEFT JOIN kind ON kind_id = kind.id")
 
 
@@ -264,8 +286,9 @@ def branches():
 
     dev.executescript(f"SELECT maniac_merge('main'); {REBUILD}")
     main.execute("INSERT INTO item VALUES ('new', 'nut', 1)")
-    fails(lambda: call(main, "merge", "dev", "theirs"), 'lack a value for the NOT NULL column "cents"')
-    fails(lambda: call(dev, "merge", "main", "ours"), 'lack a value for the NOT NULL column "cents"')
+    for db, source, policy in (main, "dev", "theirs"), (dev, "main", "ours"):
+        fails(lambda arguments=(db, "merge", source, policy): call(*arguments), "item.cents=default 0")
+        assert 'lack a value for the NOT NULL column "cents"' in str(rows(db, "SELECT reason FROM maniac_conflicts"))
     assert value(main, "SELECT name FROM item WHERE id = 'new'") == "nut"
 
 

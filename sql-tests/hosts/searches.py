@@ -30,12 +30,13 @@ SCHEMA = f"""CREATE TABLE folders(id TEXT PRIMARY KEY, parent REFERENCES folders
     CREATE VIRTUAL TABLE shared USING fts5(kind UNINDEXED, id UNINDEXED, text);
     {triggers("shared", "INSERT INTO shared VALUES ('note', new.id, new.title || ' ' || new.body)", "DELETE FROM shared WHERE (kind, id) = ('note', old.id)")}
     {triggers("shared", "INSERT INTO shared VALUES ('folder', new.id, NULL)", "DELETE FROM shared WHERE (kind, id) = ('folder', old.id)", "folders")}
-    CREATE VIRTUAL TABLE manual USING fts5(heading, text);
+    CREATE VIRTUAL TABLE manual USING fts5(title, body);
     CREATE VIRTUAL TABLE manual_named USING fts5(id UNINDEXED, title, body);
-    CREATE VIRTUAL TABLE manual_outside USING fts5(title, body, content = notes);"""
+    CREATE VIRTUAL TABLE manual_outside USING fts5(title, body, content = notes);
+    SELECT maniac_merge_rule('notes', 'indexed by manual'), maniac_merge_rule('notes.id', 'indexed by manual_named.id');"""
 # Triggers of the connection stand in for the application's code. A merge does not run them.
 APPLICATION = (
-    triggers("manual", "INSERT INTO manual(rowid, heading, text) VALUES (new.rowid, new.title, new.body)", "DELETE FROM manual WHERE rowid = old.rowid")
+    triggers("manual", "INSERT INTO manual(rowid, title, body) VALUES (new.rowid, new.title, new.body)", "DELETE FROM manual WHERE rowid = old.rowid")
     + triggers("manual_named", "INSERT INTO manual_named VALUES (new.id, new.title, new.body)", "DELETE FROM manual_named WHERE id = old.id")
     + unstored("manual_outside", "").split(";", 1)[1]
 ).replace("CREATE", "CREATE TEMP")
@@ -111,7 +112,8 @@ def computed_by_the_application():
     add = "INSERT INTO notes VALUES (NULL, 'a', '{}');"
     setup = f"CREATE VIRTUAL TABLE s USING fts5(text); {add.format('fig')} {index}; {add.format('late')}"
     db = diverge("new", setup, f"{add.format('apple')} {index} WHERE id = 3", add.format("pear") + index)
-    call(db, "merge", "dev", "renumber")
+    fails(lambda: call(db, "merge", "dev", "renumber"), "no trigger or rule 'indexed by'")
+    call(db, "merge", "dev", "renumber, notes=indexed by s")
     assert rows(db, "SELECT rowid, text FROM s") == [(1, "A FIG"), (2, "A LATE"), (3, "A PEAR"), (4, "A APPLE")]
     db = diverge("both", setup, f"UPDATE notes SET title = 'the' WHERE id = 1; {index}", f"UPDATE notes SET body = 'nut' WHERE id = 1; {index}")
     fails(lambda: call(db, "merge", "dev"), "1 conflict")

@@ -84,6 +84,12 @@ def formats_and_errors():
     values = {"sum(id)": 10, "true": True, "1.50": 1.5, "1 / 4": 0.25, "'7'": "7", "'nan'::DOUBLE": "nan", "[1]": "[1]", "NULL": None}
     values |= {text: text for text in (str(2**100), "1234567890.1234567891")}
     assert list(maniac_json("query", "app.db", f"SELECT {', '.join(values)} FROM t")[0].values()) == list(values.values())
+    sums = "SELECT *, sum(id + 9007199254740992) AS s FROM t GROUP BY 1, 2 ORDER BY 1"
+    with open("t.parquet", "wb") as file:
+        subprocess.run([MANIAC, "query", "app.db", sums, "--parquet"], stdout=file, check=True)
+    assert maniac_json("query", "app.db", "FROM 't.parquet'") == maniac_json("sql", "app.db", sums)
+    assert maniac("query", "app.db", "FROM range(300000) ORDER BY 1 DESC", "--csv").split()[:0:-1] == [*map(str, range(300000))]
+    assert maniac_json("query", "app.db", "FROM t LIMIT 0") == []
     assert "single SELECT" in maniac("query", "app.db", "DELETE FROM t", code=1)
     assert maniac_json("query", "app.db", "FROM none", code=1)["error"]["kind"] == "sql"
     maniac("query", "none.db", COUNT, code=4)
@@ -92,6 +98,33 @@ def formats_and_errors():
     pathlib.Path("text").write_text("no database" * 100)
     maniac("query", "text", COUNT, code=1)
     assert not os.path.exists("text.maniac")
+
+
+def warnings_and_size():
+    db = application(name := 'a "b.db')
+    db.executescript("CREATE TABLE prices(price REAL); INSERT INTO prices VALUES (9.5), (120), ('')")
+    db.executescript("".join(f"CREATE TABLE t{n} AS SELECT hex(randomblob(9000)) AS v;" for n in range(20)))
+    for sql, answer, is_warned in [("SELECT min(price) FROM prices", "9.5", True)] * 2 + [(COUNT, "1", False)]:
+        done = subprocess.run([MANIAC, "query", name, sql], capture_output=True, text=True)
+        assert (done.stdout.split()[1:], "prices.price has NULL" in done.stderr) == ([answer], is_warned), done
+    assert os.path.getsize(f"{name}.maniac-mirrors/query-main.duckdb") < 2 << 20
+
+
+def with_the_newest_shell():
+    os.environ["MANIAC_DUCKDB"] = str(ROOT / ".venv/hosts/shell/duckdb_cli/duckdb")
+    formats_and_errors()
+    warnings_and_size()
+    with serving(DATABASE + MIRROR, "app"):
+        assert one("SELECT current_database() || ' ' || version()").startswith("served-app v2.")
+    assert "WARNING" not in LOG.read_text()
+
+
+def a_silent_shell():
+    application().close()
+    (shell := pathlib.Path("duckdb")).write_text("#!/bin/sh\necho Accept the licence?\nexec cat 3>&1 >/dev/null")
+    shell.chmod(0o755)
+    os.environ["MANIAC_DUCKDB"] = str(shell)
+    assert "is not ready after 20 s: Accept the licence?" in maniac("query", "app.db", COUNT, code=1)
 
 
 def the_kept_mirror():
@@ -255,6 +288,8 @@ def quack():
         # The client stops reading, which leaves a transaction open.
         assert run("FROM r.query('SELECT n FROM t, range(3000000)') LIMIT 1") == ["5"]
         run("SELECT 1;\n.bail off\nFROM r.query('BEGIN')")
+        assert maniac("query", "app.db", """SELECT 1 AS "a,", '' AS b, NULL AS c, '"' AS d""", "--csv") == '"a,",b,c,d\n1,"",,""""\n'
+        assert "cannot write Parquet" in maniac("query", "app.db", "FROM t", "--parquet", code=1)
         db.execute("UPDATE t SET n = 6")
         logged("disconnected Quack's clients")
         eventually(lambda: maniac("query", "app.db", "FROM checkpoint()"), retried=AssertionError)

@@ -13,6 +13,7 @@ import ssl
 import struct
 import subprocess
 import threading
+from urllib.parse import parse_qs, urlsplit
 
 from following import MANIAC, STORE, catch_up, connect, create, maniac, maniac_json, run_case, store, value
 from monitored import request, scrape
@@ -273,7 +274,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         elif self.command == "PUT":
             self.put(body)
         elif "list-type" in self.path:
-            self.answer(200, b"<ListBucketResult></ListBucketResult>")
+            self.list_objects()
         elif (body := server.objects.get(self.path)) is None:
             self.answer(404)
         elif wanted := self.headers["Range"]:
@@ -282,6 +283,13 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.answer(206, body[part.start : part.stop], [("Content-Range", f"bytes {part[0]}-{part[-1]}/{len(body)}")])
         else:
             self.answer(200, body)
+
+    def list_objects(self):
+        prefix = parse_qs(urlsplit(self.path).query).get("prefix", [""])[0]
+        row = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2099-01-01T00:00:00Z</LastModified></Contents>"
+        sizes = {path.removeprefix("/bucket/"): len(body) for path, body in sorted(self.server.objects.items())}
+        rows = "".join(row.format(key, size) for key, size in sizes.items() if key.startswith(prefix))
+        self.answer(200, f"<ListBucketResult>{rows}</ListBucketResult>".encode())
 
     def put(self, body):
         if self.headers["If-None-Match"] and self.server.resets:
@@ -299,7 +307,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 class Server(http.server.ThreadingHTTPServer):
-    """An S3 server for one access key, which can freeze and reset connections. It lists and deletes nothing."""
+    """An S3 server for one access key, which can freeze and reset connections. It deletes nothing."""
 
     def __init__(self, tls=None):
         super().__init__(("127.0.0.1", 0), Handler)

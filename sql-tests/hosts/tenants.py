@@ -186,7 +186,7 @@ def errors():
         ("'tenants/[a'", "not a valid pattern"),
         ("'tenants/*', threads := 0", "out of range"),
         ("'tenants/*', mode := 'fast'", "is not known"),
-        ("'tenants/*', direct_writes := true", "give lake"),
+        ("'tenants/*', thin_after := '1 day'", "give lake"),
         ("'tenants/*', tenant_config := 'a.toml'", "{tenant}"),
         ("'tenants/a.maniac', branches := '*', branch := 'main'", "leave branch"),
     ]:
@@ -353,7 +353,7 @@ def branches():
         db("CALL maniac_wait('cloud')")
         assert db("SELECT DISTINCT tenant, amount FROM cloud.orders ORDER BY ALL") == [("a", amount), ("c", amount)]
     os.rename("bucket", "moved")
-    db.fails("CALL maniac_wait('cloud')", "2 of the tenants", url)
+    db.fails("CALL maniac_wait('cloud')", "has no store", url)
     db.close()
 
 
@@ -408,7 +408,6 @@ class RandomTenant:
 
 def check_equal(db, tenants, is_settled):
     """Compares each readable tenant with SQLite, and the combined views if all are readable."""
-    text = lambda rows: [tuple(None if value is None else str(value) for value in row) for row in rows]
     combined = {}
     for tenant in (tenant for tenant in tenants if not tenant.is_broken):
         contents, name = tenant.contents(), f"tenants__{tenant.name}"
@@ -427,7 +426,15 @@ def check_equal(db, tenants, is_settled):
         views = db("SELECT view_name FROM duckdb_views() WHERE schema_name = 'tenants' ORDER BY 1")
         assert views == [(table,) for table in sorted(combined)], views
         for table, rows in combined.items():
-            assert text(db(f"SELECT tenant, id, v FROM tenants.{table} ORDER BY 1, 2")) == text(rows), table
+            assert db(f"SELECT tenant, id FROM tenants.{table} ORDER BY 1, 2") == [row[:2] for row in rows], table
+            # Beside numbers, the texts of other tenants cannot be read.
+            if {int, str} <= {type(v) for _, _, v in rows}:
+                db.fails(f"SELECT max(v) FROM tenants.{table}", "is VARCHAR")
+            has_texts = db(f"SELECT column_type FROM (DESCRIBE SELECT v FROM tenants.{table})") == [("VARCHAR",)]
+            refused = {""} | {tenant for tenant, _, v in rows if isinstance(v, str) and not has_texts}
+            readable = " AND ".join(f"tenant <> '{tenant}'" for tenant in refused)
+            rows = [row for row in rows if row[0] not in refused]
+            assert db(f"SELECT tenant, id, v FROM tenants.{table} WHERE {readable} ORDER BY 1, 2") == rows, table
 
 
 def simulation():

@@ -1,6 +1,7 @@
 """Compares SQLite's views with their translations. `translated_views.rs` provides connect()."""
 
 import itertools
+import numbers
 import os
 import random
 
@@ -42,6 +43,10 @@ EXPRESSIONS = [
     max(i, j); min(i, r, 1); abs(i); floor(r); ceil(m); ceil(i); round(r); round(r, 1); length(s); upper(s); lower(s); trim(s); ltrim(s, c)
     instr(s, c); replace(s, 'a', c); replace(s, '', c); substr(s, i); substr(s, i, j); date(d); time(e); strftime('%Y-%m %w %W %j', d)
     CAST(strftime('%m', d) AS INT); CAST(s || i || '.9' AS INTEGER)
+    n / 2; m / i; (n + i) / 2; i = '1'; s = 1; d > '2024-02-29'; d BETWEEN '2023-01-01' AND '2024-02-29'; d || ''; d < date('now')
+    date(d, '+1 year'); datetime(e, 'start of month', '-90 minutes'); date(d, i || ' days'); date(i * 99999, 'unixepoch')
+    julianday(d) - julianday(e); unixepoch(d); strftime('%Y', d) - 1; printf('%02d %s', i, s); lag(i, 2, 0) OVER (ORDER BY id)
+    ('{"k": ' || i || '}') ->> 'k' > 1; json_extract('["' || s || '"]', '$[0]'); ntile(4) OVER (ORDER BY id)
     d >= '2024-02-29'; d < '2024-02-29'; c IN (SELECT s FROM b); i NOT IN (SELECT i FROM b)
     (SELECT w FROM b WHERE b.i = a.i ORDER BY w DESC); EXISTS (SELECT 1 FROM b WHERE b.s = c)
     rank() OVER (ORDER BY c DESC); sum(i) OVER (PARTITION BY c ORDER BY j) / 2; lag(s) OVER (ORDER BY id)
@@ -61,16 +66,17 @@ SELECT * FROM b x, main.b y FULL JOIN b z ON x.w = z.i
 SELECT i FROM a UNION SELECT r FROM a INTERSECT SELECT w FROM b ORDER BY 1 DESC LIMIT 1
 WITH b(k) AS (SELECT w / 2 FROM main.b), c AS (SELECT k + 1 AS k FROM b) SELECT * FROM b JOIN c USING (k)
 WITH RECURSIVE h(k) AS (SELECT 100 UNION ALL SELECT k / 2 FROM h WHERE k > 0) SELECT k FROM h
+SELECT j, sum(n) / 2, max(m) / 2 FROM a GROUP BY j
 SELECT id / 2 FROM v0""".strip().splitlines()
-REFUSED = [f"SELECT {e} FROM a" for e in "n / 2; i = '1'; s + 1; r || s; u = 1; max(u); typeof(i); date('now', 'localtime')".split(";")]
-REFUSED += ["SELECT * FROM g", "SELECT c FROM a UNION SELECT s FROM a", "SELECT d > '2024-02-29' FROM a"]
+REFUSED = [f"SELECT {e} FROM a" for e in "max(n, i) / 2; i = s; s + 1; r || s; u = 1; max(u); typeof(i); date('now', 'localtime')".split(";")]
+REFUSED += ["SELECT * FROM g", "SELECT c FROM a UNION SELECT s FROM a"]
 for number, query in enumerate(OFFERED + REFUSED):
     source.execute(f"CREATE VIEW v{number} AS {query}")
 source.execute("COMMIT")
 
 
 def answer(cursor):
-    plain = lambda value: value if value is None or isinstance(value, str) else round(float(value), 9) + 0.0
+    plain = lambda value: round(float(value), 9) + 0.0 if isinstance(value, numbers.Number) else value and str(value)
     return [[column[0] for column in cursor.description], *sorted(([*map(plain, row)] for row in cursor.fetchall()), key=repr)]
 
 

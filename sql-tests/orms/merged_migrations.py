@@ -5,6 +5,7 @@ as migrating main itself, or the merge is refused. Prints the outcome of each mi
 """
 
 import contextlib
+import json
 import os
 import sqlite3
 import subprocess
@@ -22,6 +23,16 @@ UPDATE person SET city = 'Kyiv', age = 37 WHERE id = 1;
 DELETE FROM person WHERE id = 3;
 INSERT INTO person(name, age, city) VALUES ('Bo', 20, 'Lima');
 """
+# The renames to give if a migration is refused without them.
+TOWN = {"person.city": "town"}
+RENAMES = {
+    "rename": TOWN,
+    "rename and retype": TOWN if sys.argv[1] == "django" else {"person.age": "years"},
+    "rename and reuse the name": TOWN,
+    "rename and reorder": TOWN | {"person.name": "title"},
+    "rename beside a drop": TOWN,
+    "swap": {"person.city": "name", "person.name": "city"},
+}
 
 
 def connect(uri):
@@ -57,10 +68,10 @@ def django():
     rename = m.RenameField("person", "city", "town")
     return {
         "rename": run(rename),
+        "rename the table": run(m.AlterModelTable("person", "people"), m.AddField("person", "note", text())),
         "rename and retype": run(rename, m.AlterField("person", "town", text(99))),
         "rename and reuse the name": run(rename, m.AddField("person", "city", text())),
         "swap": run(rename, m.RenameField("person", "name", "city"), m.RenameField("person", "town", "name")),
-        "rename the table": run(m.AlterModelTable("person", "people"), m.AddField("person", "note", text())),
         "retype": run(m.AlterField("person", "age", text())),
         "drop and add": run(m.RemoveField("person", "city"), m.AddField("person", "job", text())),
         "add NOT NULL": run(m.AddField("person", "vip", models.BooleanField(default=False))),
@@ -95,10 +106,10 @@ def rails():
         return lambda uri: subprocess.run(["/usr/bin/ruby", script, uri, change], check=True)
 
     return {
-        "rename": run("rename_column :person, :city, :town"),
         "rename the table": run("rename_table :person, :people"),
         "add with a default": run("add_column :person, :vip, :boolean, default: false, null: false"),
         "change a default": run("change_column_default :person, :city, 'Bern'"),
+        "rename": run("rename_column :person, :city, :town"),
         "retype": run("change_column :person, :age, :string"),
         "drop and add": run("remove_column :person, :city; add_column :person, :job, :string"),
     }
@@ -132,9 +143,9 @@ def values(tables):
     return [sorted(map(str, row)) for _, rows in tables.values() for row in rows]
 
 
-def merges(db, policy):
+def merges(db, policy, renames=None):
     try:
-        return db.execute("SELECT maniac_merge('migrated', ?)", [policy]).fetchall()
+        return db.execute("SELECT maniac_merge('migrated', ?, ?)", [policy, json.dumps(renames or {})]).fetchall()
     except sqlite3.Error as error:
         assert "nothing changed" in str(error), error
 
@@ -146,11 +157,12 @@ for number, (name, migrate) in enumerate(globals()[sys.argv[1]]().items()):
         main.executescript("SELECT maniac_branch_create('expected')")
         migrate(f"{uri}&branch=migrated")
         before = content(main)
-        if merges(main, "abort"):
+        is_recorded = merges(main, "abort")
+        if is_recorded or name in RENAMES and merges(main, "abort", RENAMES[name]):
             migrate(f"{uri}&branch=expected")
             with connect(f"{uri}&branch=expected") as expected:
                 assert content(main) == content(expected), (name, content(main), content(expected))
-            print(f"{name}: merged")
+            print(f"{name}: merged" + ("" if is_recorded else " with renames"))
         else:
             merges(main, "ours")
             if name == "backfill":

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use sqllogictest::{Connection, DB, DBOutput, QueryExpect, Record, RecordOutput, Runner};
 
 use crate::lakes::Lake;
+use crate::port::Port;
 use crate::session::Failure;
 use crate::step::Sessions;
 use crate::tools::Tools;
@@ -55,7 +56,10 @@ pub fn run_text(script: &str, tools: &Tools, config: &Config) -> Result<(), Stri
 fn run_records(records: Vec<Record<Column>>, tools: &Tools, config: &Config) -> Result<(), String> {
     let scratch = tempfile::Builder::new().prefix("maniac-slt-").tempdir().map_err(|error| error.to_string())?;
     let lake = config.lake.attach(tools, Lake::next())?;
-    let outcome = Script::new(tools, config, scratch.path(), lake).run(records);
+    let mut script = Script::new(tools, config, scratch.path(), lake);
+    let ports = (0..3).map(|_| Port::reserve()).collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+    script.variables.extend((1..).zip(&ports).map(|(n, port)| (format!("ADDRESS{n}"), port.address.to_string())));
+    let outcome = script.run(records);
     match outcome {
         Err(error) if std::env::var_os("MANIAC_SLT_KEEP").is_some() => {
             Err(format!("{error}\nkept: {}", scratch.keep().display()))

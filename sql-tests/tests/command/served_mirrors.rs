@@ -4,7 +4,12 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn smoke_a_query_needs_no_service() {
-    run_cases("served_mirrors.py", &["formats_and_errors", "the_kept_mirror"]);
+    run_cases("served_mirrors.py", &["formats_and_errors", "warnings_and_size", "the_kept_mirror"]);
+}
+
+#[test]
+fn queries_run_in_the_newest_shell_and_fail_in_a_silent_one() {
+    run_cases("served_mirrors.py", &["with_the_newest_shell", "a_silent_shell"]);
 }
 
 #[test]

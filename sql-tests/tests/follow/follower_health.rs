@@ -43,3 +43,9 @@ fn connections_stay_current() {
 fn idle_stores_share_threads() {
     run_cases("follower_health.py", &["idle_stores_share_threads"]);
 }
+
+#[test]
+#[ignore = "needs bindfs and /dev/fuse; make torture runs this"]
+fn a_fuse_mount_is_reported() {
+    run_cases("follower_health.py", &["a_fuse_mount"]);
+}

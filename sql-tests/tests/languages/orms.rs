@@ -87,33 +87,35 @@ fn wagtail_migrates_online_beside_a_writer() {
     run(tempfile::tempdir().unwrap().path(), "online_wagtail.py", &[]);
 }
 
-/// Asserts which migrations of a tool merge, and which are refused. The script checks the results.
-fn merged_migrations(tool: &str, merged: &[&str], refused: &[&str]) {
+/// Asserts which migrations of a tool merge, which need `renames`, and which are refused.
+/// The script checks the results.
+fn merged_migrations(tool: &str, merged: &[&str], declared: &[&str], refused: &[&str]) {
     let lines = |names: &[&str], outcome| names.iter().map(|name| format!("{name}: {outcome}\n")).collect::<String>();
     let printed = run(tempfile::tempdir().unwrap().path(), "merged_migrations.py", &[tool]);
-    assert_eq!(printed, lines(merged, "merged") + &lines(refused, "refused"));
+    assert_eq!(printed, lines(merged, "merged") + &lines(declared, "merged with renames") + &lines(refused, "refused"));
 }
 
 #[test]
 fn merged_migrations_of_django() {
-    let merged = ["rename", "rename and retype", "rename and reuse the name", "swap", "rename the table"];
-    merged_migrations("django", &merged, &["retype", "drop and add", "add NOT NULL", "backfill", "add UNIQUE"]);
+    let declared = ["rename and retype", "rename and reuse the name", "swap"];
+    let refused = ["retype", "drop and add", "add NOT NULL", "backfill", "add UNIQUE"];
+    merged_migrations("django", &["rename", "rename the table"], &declared, &refused);
 }
 
 #[test]
 fn merged_migrations_of_alembic() {
-    merged_migrations("alembic", &["rename"], &["rename and retype", "drop and add"]);
+    merged_migrations("alembic", &[], &["rename"], &["rename and retype", "drop and add"]);
 }
 
 #[test]
 fn merged_migrations_of_rails() {
-    let merged = ["rename", "rename the table", "add with a default", "change a default"];
-    merged_migrations("rails", &merged, &["retype", "drop and add"]);
+    let merged = ["rename the table", "add with a default", "change a default"];
+    merged_migrations("rails", &merged, &["rename"], &["retype", "drop and add"]);
 }
 
 #[test]
 fn merged_migrations_of_sqlite_utils() {
-    merged_migrations("sqlite_utils", &["rename", "rename and reorder"], &["rename beside a drop"]);
+    merged_migrations("sqlite_utils", &[], &["rename", "rename and reorder"], &["rename beside a drop"]);
 }
 
 #[test]

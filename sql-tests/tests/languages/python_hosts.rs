@@ -311,9 +311,6 @@ print(failed, con.execute('SELECT count(*) > 0 FROM lake.own').fetchone())
     prints(&output, "[] (True,)");
 }
 
-/// A flush drops the tables that hold the inlined rows of a table's older shapes, and DuckLake
-/// mixes up what an open transaction and a later one know of them: the one missed rows, or the
-/// other one failed.
 #[test]
 fn an_open_transaction_reads_the_same_after_a_mirror_is_maintained() {
     let script = "
@@ -330,30 +327,4 @@ for round, first in enumerate([other, con]):
 ";
     let output = Host::new().python(WITH_DUCKLAKE, &format!("{LAKE}{script}"));
     prints(&output, "True True True\nTrue 1002\nTrue True True\nTrue 1004");
-}
-
-/// When another client flushes, what DuckLake then keeps for the whole process may name tables that
-/// are gone: the mirror follows nevertheless, and is maintained, after which the lake can be read
-/// again.
-#[test]
-fn a_mirror_outlives_what_ducklake_wrongly_remembers_of_a_flush() {
-    let script = "
-for round, work in enumerate([\"commit('UPDATE t SET v = 1')\", \"con.execute(\\\"CALL maniac_maintain('shop')\\\")\"]):
-    commit(f'INSERT INTO t(id) VALUES ({2000 + round})')
-    commit(f'ALTER TABLE t ADD COLUMN w{round}; INSERT INTO t(id) VALUES ({3000 + round})')
-    other.execute('BEGIN')
-    before = rows(other)
-    con.execute(\"CALL ducklake_flush_inlined_data('lake')\")
-    rows(other)
-    other.execute('COMMIT')
-    try:
-        print(rows(con))
-    except duckdb.Error as error:
-        print('does not exist' in str(error))
-    commit(f'INSERT INTO t(id) VALUES ({4000 + round})')
-    exec(work)
-    print(rows(con), con.execute('SELECT errors, repaired_tables FROM maniac_status()').fetchone())
-";
-    let output = Host::new().python(WITH_DUCKLAKE, &format!("{LAKE}{script}"));
-    prints(&output, "True\n(1003, 509500) (0, 0)\nTrue\n(1006, 518503) (0, 0)");
 }

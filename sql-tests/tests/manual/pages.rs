@@ -147,7 +147,7 @@ fn run(page: &str) -> usize {
 
 #[test]
 fn smoke_readme() {
-    assert_eq!(run("README.md"), 2);
+    assert_eq!(run("README.md"), 4);
 }
 
 #[test]

@@ -33,7 +33,7 @@ fn the_habits_of_real_applications_keep_rows_right() {
 }
 
 #[test]
-fn random_counters_equal_a_recomputation() {
+fn random_counters_are_right_or_listed() {
     run_cases("merge_rules.py", &["random_counters"]);
 }
 
@@ -74,7 +74,10 @@ fn random_devices_converge_with_wrong_clocks() {
 
 #[test]
 fn rows_merge_within_one_release() {
-    run_cases("releases.py", &["same_upgrade", "orders_of_upgrades", "rules_across_an_upgrade", "bookkeeping"]);
+    run_cases(
+        "releases.py",
+        &["same_upgrade", "undecided_upgrades", "orders_of_upgrades", "rules_across_an_upgrade", "bookkeeping"],
+    );
 }
 
 #[test]

@@ -52,3 +52,13 @@ fn a_script_means_what_its_tool_and_its_connection_mean() {
 fn random_lookups_equal_offline_migrations() {
     run_cases("migration_histories.py", &["each_lookup", "random_lookups"]);
 }
+
+#[test]
+fn a_script_runs_again_only_after_it_was_undone() {
+    run_cases("migration_reruns.py", &["reruns", "a_release_runs_again"]);
+}
+
+#[test]
+fn a_migration_belongs_to_its_branch() {
+    run_cases("migration_reruns.py", &["forks_and_merges", "dropped_branches"]);
+}

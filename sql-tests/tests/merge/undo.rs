@@ -1,4 +1,5 @@
-//! Repairs of followed files. The cases are in `hosts/undo.py` and `hosts/followed_programs.py`.
+//! Repairs of followed files. The cases are in `hosts/undo.py`, `hosts/undo_programs.py` and
+//! `hosts/followed_programs.py`.
 
 use maniac_sql_tests::python::run_cases;
 
@@ -31,4 +32,15 @@ fn random_histories_equal_a_replay() {
 #[test]
 fn gitea_gets_a_deleted_issue_back() {
     run_cases("followed_programs.py", &["gitea"]);
+}
+
+#[test]
+fn mistakes_in_django_are_undone() {
+    run_cases("undo_programs.py", &["django"]);
+}
+
+#[test]
+#[ignore = "it needs `tools/setup.sh programs`; `make torture` runs it"]
+fn mistakes_in_other_programs_are_undone() {
+    run_cases("undo_programs.py", &["trac", "isso", "optuna", "sqlite_utils", "roundup"]);
 }

@@ -25,7 +25,7 @@ fn count(requests: &[String], word: &str) -> usize {
 fn a_commit_takes_one_request_and_an_idle_store_none() {
     let bucket = Bucket::new("cheap");
     let mut writer = writer(&bucket, "SELECT 1");
-    assert_eq!(count(&bucket.proxy.requests(), "list"), 1, "a prefix without a root may still have a history");
+    assert_eq!(count(&bucket.proxy.requests(), "list"), 2, "the probe, and the search for a history without a root");
     for _ in 0..10 {
         writer.text(COMMIT);
     }
@@ -83,7 +83,7 @@ fn expired_objects_are_deleted_if_permitted() {
     for _ in 0..3 {
         writer.text(COMMIT);
     }
-    assert!(writer.text("SELECT last_error FROM maniac_remote").contains("removing"));
+    assert!(writer.text("SELECT warning FROM maniac_remote WHERE last_error IS NULL").contains("removing"));
     assert_eq!(count(&bucket.proxy.requests(), "delete"), 1, "it is tried once an hour");
     assert!(has_first_log(&mut writer));
     bucket.proxy.forbid(None);

@@ -1,5 +1,7 @@
 //! A bucket is complete after a clean shutdown, and neither its server nor its objects are trusted.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -135,6 +137,62 @@ fn a_server_that_ignores_conditions_or_ranges_is_refused() {
         writer.refuses(&bucket.connect(), message);
         assert_eq!(writer.text("SELECT count(*) FROM maniac_remote"), "0");
     }
+}
+
+#[test]
+fn a_single_writer_needs_no_conditions_and_notices_another_one() {
+    let bucket = Bucket::new("single");
+    bucket.proxy.hide_header("if-match");
+    let (url, options) = (&bucket.url, r#"'{"single_writer": true}'"#);
+    let connect = format!("SELECT maniac_remote('{url}', {options})");
+    let commit = |rows| format!("{}; SELECT maniac_wait_remote()", insert(rows));
+    let is_last = format!("SELECT maniac_remote_last_writer('{url}', 'first')");
+    let mut first = bucket.open("first", "");
+    first.refuses(&format!("SELECT maniac_remote_probe('{url}')"), "single_writer");
+    first.refuses(&format!("SELECT maniac_remote_lease('{url}', 'first', 'request', {options})"), "a handover");
+    first.text(&format!("CREATE TABLE t(x); {connect}; {}", commit(1)));
+    assert_eq!(first.text(&is_last), "1");
+    bucket.restore("second", "").text(&format!("{connect}; {}", commit(2)));
+    assert_eq!(first.text(&is_last), "0");
+    first.refuses(&commit(4), "has taken over");
+    first.refuses("SELECT maniac_remote_verify('quick')", "has taken over");
+    assert_eq!(bucket.restore("third", "").text(COUNT), "3");
+}
+
+#[test]
+fn a_corrupt_log_or_pack_is_not_uploaded() {
+    // The bytes would go to the root, to a log object, and to a pack.
+    let prune = "SELECT maniac_retain(0); SELECT maniac_gc()";
+    for (folder, later) in [("log", insert(1)), ("log", insert(100)), ("chunks", prune.into())] {
+        let directory = tempfile::tempdir().unwrap();
+        let (directory, marker) = (directory.path(), b"a-marker");
+        let mut writer = open(directory, "store");
+        writer.text(&format!("CREATE TABLE t(x); CREATE TABLE cold AS SELECT 'a-' || 'marker' AS x; {later}"));
+        for file in std::fs::read_dir(directory.join("store").join(folder)).unwrap() {
+            let path = file.unwrap().path();
+            let bytes = std::fs::read(&path).unwrap_or_default();
+            if let Some(at) = bytes.windows(marker.len()).position(|bytes| bytes == marker) {
+                File::options().write(true).open(path).unwrap().write_all_at(b"e", at as u64).unwrap();
+            }
+        }
+        writer.refuses(&connect(directory), "the local store cannot be uploaded");
+        let status = writer.text("SELECT store_corruption FROM maniac_remote WHERE version = 0");
+        assert!(status.contains(&format!("store/{folder}/")), "{status}");
+        writer.kill().unwrap();
+    }
+}
+
+#[test]
+fn an_idle_writer_repairs_its_bucket_after_a_day() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, mut writer) = (directory.path(), open(directory.path(), "store"));
+    writer.text(&format!("CREATE TABLE t(x); {}; {}", insert(100), connect(directory)));
+    std::fs::remove_dir_all(directory.join("bucket/log")).unwrap();
+    writer.refuses("SELECT maniac_gc_remote('dry run')", "it is missing");
+    writer.kill().unwrap();
+    writer.set_clock("+25h");
+    writer.comes_to("SELECT last_error IS NULL FROM maniac_remote");
+    assert_eq!(restore(directory).text(COUNT), "100");
 }
 
 #[test]

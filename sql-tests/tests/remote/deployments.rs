@@ -49,3 +49,21 @@ fn a_handover_needs_a_complete_bucket() {
 fn no_application_outlives_its_backup() {
     run_cases("deployments.py", &["a_kill_ends_the_process_group"]);
 }
+
+#[test]
+fn the_application_outlasts_its_worker_and_its_store() {
+    run_cases("supervision.py", &["a_worker_is_restarted", "a_running_store_is_rebuilt"]);
+}
+
+#[test]
+fn a_rebuild_needs_a_current_file_and_reports_its_losses() {
+    run_cases(
+        "supervision.py",
+        &["only_a_current_file_is_trusted", "a_store_that_was_made_writable_is_kept", "losses_are_reported"],
+    );
+}
+
+#[test]
+fn a_start_needs_its_ports_and_by_default_its_bucket() {
+    run_cases("supervision.py", &["ports_come_first", "starts_during_an_outage"]);
+}

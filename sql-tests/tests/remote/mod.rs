@@ -11,5 +11,6 @@ mod bucket_safety;
 mod bucket_stalls;
 mod bucket_writers;
 mod buckets;
+mod damaged_backups;
 mod deployments;
 mod partial_stores;

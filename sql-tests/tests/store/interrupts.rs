@@ -56,7 +56,8 @@ fn serving_ends() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
     node.start(None);
-    interrupt(directory.path(), "1.maniac", "SELECT maniac_serve()");
+    let start = format!(r#"maniac_cluster_start('{{"id": 1, "listen": "{}"}}')"#, node.address);
+    interrupt(directory.path(), "1.maniac", &format!("SELECT {start}; SELECT maniac_serve()"));
 }
 
 #[test]

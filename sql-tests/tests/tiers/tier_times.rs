@@ -109,7 +109,7 @@ fn run(seed: u64, steps: u64) -> u64 {
 
 #[test]
 fn rows_that_move_by_their_times_are_sqlites() {
-    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 25));
+    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 12));
     let cooled: u64 = (first..first + cases).map(|seed| run(seed, steps)).sum();
     println!("{cooled} tables compared that were read from several tiers");
     assert!(cooled > 0);

@@ -242,6 +242,7 @@ fn state_in_a_file_or_a_lake_is_bounded() {
 }
 
 #[test]
+#[ignore = "the random views cover this version too; `make torture` runs it"]
 fn composed_views_match_in_the_newest_duckdb() {
     compare_in(VERSIONS[2], "LAKE = False", include_str!("../../hosts/composed_views.py"));
 }

@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use maniac_sql_tests::dice::sample;
 use maniac_torture::engine::scratch;
 use maniac_torture::faults::{ALL, EIO, ENOSPC, Fault, Faults};
 use maniac_torture::host::{Host, HostKind};
@@ -106,14 +107,14 @@ fn run(way: (&str, &str), n: u64, fault: Fault) -> bool {
 
 #[test]
 fn on_both_branches_or_on_none() {
+    let mut faults = [(ENOSPC, false), (EIO, true), (ENOSPC, true), (EIO, false)];
     for way in WAYS {
-        for errno in [ENOSPC, EIO] {
-            for persistent in [false, true] {
-                let fault = Fault { errno, persistent, short: false };
-                let failures = (1..).take_while(|n| run(*way, *n, fault)).count();
-                println!("{way:?}: {failures} calls failed, one after the other, with {fault:?}");
-                assert!(failures >= 2, "{way:?}: a write and an fsync at least");
-            }
+        for (errno, persistent) in sample(1, faults) {
+            let fault = Fault { errno, persistent, short: false };
+            let failures = (1..).take_while(|n| run(*way, *n, fault)).count();
+            println!("{way:?}: {failures} calls failed, one after the other, with {fault:?}");
+            assert!(failures >= 2, "{way:?}: a write and an fsync at least");
         }
+        faults.rotate_left(1);
     }
 }

@@ -16,6 +16,8 @@ use maniac_torture::ledger::{encrypt, prepare};
 use maniac_torture::machine_stop::stop;
 
 const ROUNDS_PER_STORE: u64 = 6;
+/// With FULL, a kill can find every write synced. Further rounds then run until one has lost a write.
+const MAX_EXTRA_ROUNDS: u64 = 100;
 
 fn rounds() -> u64 {
     std::env::var("MANIAC_ROUNDS").map_or(8, |rounds| rounds.parse().expect("MANIAC_ROUNDS is a number"))
@@ -25,7 +27,7 @@ fn rounds() -> u64 {
 fn stop_again_and_again(synchronous: &str, seed: u64) -> (usize, usize) {
     let mut dice = Dice::new("lost_writes", seed);
     let (mut begun, mut in_all, mut lost) = (0, 0, 0);
-    while begun < rounds() {
+    while begun < rounds() || (in_all == 0 || lost == 0) && begun < rounds() + MAX_EXTRA_ROUNDS {
         let directory = scratch();
         let store = directory.path().join("bank.maniac");
         if begun / ROUNDS_PER_STORE % 2 == 1 {
@@ -33,7 +35,7 @@ fn stop_again_and_again(synchronous: &str, seed: u64) -> (usize, usize) {
         }
         prepare(&store).unwrap();
         let mut acknowledged = Acknowledged::new();
-        for _ in 0..ROUNDS_PER_STORE.min(rounds() - begun) {
+        for _ in 0..rounds().saturating_sub(begun).clamp(1, ROUNDS_PER_STORE) {
             let faults = Faults::new(directory.path(), "bank.maniac").taking_notes(directory.path());
             let round = Round {
                 store: &store,

@@ -1,0 +1,410 @@
+"""Crosses each kind of source with each event in its life, for each kind of consumer.
+
+In each cell, the consumer ends equal to a fresh read of the source, or fails with the way out. The
+test then takes that way, where it is one statement.
+"""
+
+import contextlib
+import json
+import os
+import pathlib
+import shutil
+import subprocess
+
+from following import DIST, MANIAC, ROOT, maniac, maniac_json, run_case
+from monitored import free_port
+from polling import eventually
+
+#: The sources whose consumers must refuse to continue after an event. All others must follow it.
+#: To the follower of a plain file, a restored or replaced file is one more commit.
+REFUSING = {
+    "restore": {"store", "bucket"},
+    "replace": {"store", "bucket", "cluster"},
+    "reset": set(),
+    "rename": {"store", "file", "bucket", "cluster"},
+    "drop_and_recreate": {"store", "file", "bucket", "cluster"},
+    "migration": set(),
+    "erase": set(),
+    "new_key": set(),
+    "lost_cache": {"file"},
+}
+#: A cluster is founded again for these events, which ends its running consumers. It has no earlier
+#: history to compare, so a restarted mirror reloads its tables.
+REFOUNDING = {"restore", "erase", "new_key"}
+#: The cells that run without MANIAC_STRIDE=1. Each event occurs, and each source follows and refuses.
+SAMPLE = {
+    "Store": ["restore", "reset", "rename", "migration"],
+    "File": ["restore", "replace", "lost_cache"],
+    "Bucket": ["replace", "erase", "new_key"],
+    "Cluster": ["restore", "drop_and_recreate", "lost_cache"],
+}
+ON_A_BRANCH = {"rename", "drop_and_recreate"}
+WAYS_OUT = ("maniac_resync", "resync := true", "detach", "open it again", "open the store again", "new sink")
+SCHEMA = "CREATE TABLE t(id INTEGER PRIMARY KEY, v INTEGER); INSERT INTO t VALUES (1, 10)"
+
+
+class Refusal(Exception):
+    pass
+
+
+class Shell:
+    """A process of sqlite3 or duckdb. Calling it runs SQL, and returns the lines of the result."""
+
+    def __init__(self, *command):
+        self.process = subprocess.Popen(command, stdin=-1, stdout=-1, stderr=subprocess.STDOUT, text=True)
+
+    def __call__(self, sql):
+        print(f"{sql};\n.print @@", file=self.process.stdin, flush=True)
+        lines = []
+        while (line := self.process.stdout.readline()) != "@@\n":
+            assert line, f"the shell has ended at {sql}: {lines}"
+            lines.append(line.strip())
+        if any("error" in line.lower() for line in lines):
+            raise Refusal(" ".join(lines))
+        return lines
+
+    def close(self):
+        self.process.stdin.close()
+        self.process.wait()
+
+
+def sqlite(name, parameters=""):
+    return Shell("sqlite3", "-cmd", f".load {DIST}/maniac", "-cmd", f".open 'file:{name}?vfs=maniac{parameters}'")
+
+
+def duckdb(database=":memory:"):
+    load = f"LOAD '{DIST}/maniac.duckdb_extension'"
+    return Shell(ROOT / ".venv/tools/duckdb", "-unsigned", "-no-init", "-list", "-noheader", "-cmd", ".bail off", "-cmd", load, database)
+
+
+class Store:
+    name = store = "shop.maniac"
+
+    def __init__(self, branch, exists=False):
+        self.branch = branch
+        if not exists:
+            self.create()
+        if branch != "main":
+            self.control(f"SELECT maniac_branch_create('{branch}')")
+        maniac("backup", self.store, "older")
+
+    def create(self):
+        maniac("sql", self.store, "--create", SCHEMA)
+        self.start()
+
+    def start(self):
+        """Publishes the store under the source's name."""
+
+    def close(self):
+        """Releases the store."""
+
+    def control(self, sql, branch="main"):
+        maniac("sql", self.store, "-b", branch, sql)
+
+    def write(self, sql):
+        self.control(sql, self.branch)
+
+    def rows(self):
+        return [f"{row['id']}|{row['v']}" for row in maniac_json("sql", self.store, "-b", self.branch, "SELECT * FROM t")]
+
+    def restore(self):
+        self.close()
+        os.rename(self.store, "abandoned")
+        os.rename("older", self.store)
+        self.start()
+
+    def replace(self):
+        self.close()
+        os.rename(self.store, "abandoned")
+        self.create()
+
+    def reset(self):
+        maniac("reset", self.store, 2)
+
+    def rename(self):
+        self.control("SELECT maniac_branch_rename('live', 'retired'); SELECT maniac_branch_create('live')")
+
+    def drop_and_recreate(self):
+        self.control("SELECT maniac_branch_drop('live'); SELECT maniac_branch_create('live')")
+
+    def migration(self):
+        pathlib.Path("change.sql").write_text("ALTER TABLE t ADD COLUMN note TEXT; CREATE INDEX by_v ON t(v);")
+        maniac("migrate", self.store, "change.sql")
+
+    def erase(self):
+        maniac("erase", self.store, "--yes")
+
+    def new_key(self):
+        self.control(f"SELECT maniac_rekey('{'b' * 64}'); SELECT maniac_checkpoint()")
+        pathlib.Path("key").write_text("b" * 64)
+
+    def lost_cache(self):
+        with contextlib.suppress(FileNotFoundError):
+            os.rename("cache", "lost")
+
+
+class File(Store):
+    name, store = "shop.db", "shop.db.maniac"
+
+    def create(self):
+        self.application(f"PRAGMA journal_mode = WAL; {SCHEMA}", ".backup older.db")
+        maniac("follow", self.name, "--once")
+
+    def application(self, *statements):
+        return subprocess.check_output(["sqlite3", "-cmd", ".timeout 60000", self.name, *statements], text=True).split()
+
+    def write(self, sql):
+        self.application(sql) if self.branch == "main" else super().write(sql)
+
+    def rows(self):
+        return self.application("SELECT id, v FROM t") if self.branch == "main" else super().rows()
+
+    def restore(self):
+        self.application(".restore older.db")
+
+    def replace(self):
+        for path in pathlib.Path().glob("shop.db-*"):
+            path.unlink()
+        os.rename("older.db", self.name)
+
+    def reset(self):
+        maniac("revert", self.name, maniac_json("log", self.name, "-n", 1)[0]["version"], "--apply")
+
+    def migration(self):
+        self.application("ALTER TABLE t ADD COLUMN note TEXT")
+
+    def lost_cache(self):
+        os.rename(self.store, "lost")
+
+
+class Bucket(Store):
+    def start(self):
+        self.name = f"file://{os.getcwd()}/shop"
+        maniac("backup", self.store, self.name, "--replace")
+
+    def replace(self):
+        os.rename("shop", "old_bucket")
+        super().replace()
+
+    def control(self, sql, branch="main"):
+        super().control(f"{sql}; SELECT maniac_wait_remote()", branch)
+
+
+class Cluster(Store):
+    port = None
+
+    def start(self):
+        self.port = self.port or free_port()
+        self.name, self.node = f"maniac://127.0.0.1:{self.port}", sqlite(self.store)
+        self.node(f"""SELECT maniac_cluster_create('{{"id": 1, "listen": "127.0.0.1:{self.port}"}}')""")
+
+    def close(self):
+        self.node.close()
+
+    def refound(self, change):
+        maniac("backup", self.store, "next")
+        self.close()
+        os.rename(self.store, "abandoned")
+        os.rename("next", self.store)
+        change()
+        self.start()
+
+    def erase(self):
+        self.refound(super().erase)
+
+    def new_key(self):
+        self.refound(super().new_key)
+
+
+class RunningMirror:
+    def __init__(self, source):
+        self.attach = f"CALL maniac_attach('{source.name}', branch := '{source.branch}', schema := 'm'"
+        self.shell = duckdb(f"{type(self).__name__}.duckdb")
+        self.shell(f"{self.attach})")
+
+    def rows(self):
+        self.shell("CALL maniac_wait('m')")
+        return self.shell("SELECT id, v FROM m.t ORDER BY id")
+
+    def recover(self):
+        self.shell(f"{self.attach}, resync := true)")
+
+    def close(self):
+        self.shell.close()
+
+
+class RestartedMirror(RunningMirror):
+    """It is detached during the event, and has a history table."""
+
+    def __init__(self, source):
+        super().__init__(source)
+        self.shell("CALL maniac_map('m', 't', history_table := 'h')")
+
+    def rows(self):
+        self.shell(f"{self.attach})")
+        rows = super().rows()
+        (self.warnings,) = self.shell("SELECT warnings FROM maniac_status()")
+        self.deleted = self.shell("SELECT v FROM m.h WHERE id = 9")
+        self.shell("CALL maniac_detach('m')")
+        return rows
+
+
+class Replica:
+    def __init__(self, source):
+        self.open = lambda: sqlite(source.name, f"&mode=ro&maniac_read=linearizable&branch={source.branch}")
+        self.shell = self.open()
+
+    def rows(self):
+        try:
+            return self.shell("SELECT id, v FROM t")
+        except Refusal:
+            raise Refusal(self.shell("SELECT maniac_last_error()")) from None
+
+    def recover(self):
+        self.close()
+        self.shell = self.open()
+
+    def close(self):
+        self.shell.close()
+
+
+class Publisher:
+    def __init__(self, source):
+        self.source = source
+        self.start()
+
+    def start(self, *options):
+        command = [MANIAC, "publish", self.source.name, "events.jsonl", "--name=m", "--format=stored", "-b", self.source.branch]
+        self.process = subprocess.Popen([*command, *options], stderr=subprocess.PIPE, text=True)
+
+    def published(self):
+        rows = {}
+        for line in pathlib.Path("events.jsonl").read_text().split("\n")[:-1]:
+            if (event := json.loads(line))["topic"].endswith(".t") and (change := event["value"]):
+                if change["op"] == "t":
+                    rows.clear()
+                elif change["op"] == "d":
+                    del rows[event["key"]["id"]]
+                else:
+                    rows[event["key"]["id"]] = change["after"]["v"]
+        return [f"{key}|{value}" for key, value in sorted(rows.items())]
+
+    def rows(self):
+        expected = self.source.rows()
+        eventually(lambda: self.process.poll() or self.published() == expected, seconds=60, retried=FileNotFoundError)
+        if self.process.poll():
+            raise Refusal(self.process.stderr.read())
+        return self.published()
+
+    def recover(self):
+        self.start("--snapshot=when_needed")
+
+    def close(self):
+        self.process.kill()
+        self.process.wait()
+
+
+def outcome(consumer):
+    """Returns the consumer's rows, and the refusal from which it had to recover first."""
+    try:
+        return consumer.rows(), None
+    except Refusal as refusal:
+        assert any(way in str(refusal) for way in WAYS_OUT), (consumer, refusal)
+        consumer.recover()
+        return consumer.rows(), refusal
+
+
+def check_cell(kind, event, stack):
+    name = kind.__name__.lower()
+    os.environ.update(MANIAC_CACHE_DIR=os.path.abspath("cache"), MANIAC_LOG="off")
+    os.environ.pop("MANIAC_KEYFILE", None)
+    if event == "new_key":
+        pathlib.Path("key").write_text("a" * 64)
+        os.environ["MANIAC_KEYFILE"] = os.path.abspath("key")
+    source = stack.enter_context(contextlib.closing(kind("live" if event in ON_A_BRANCH else "main")))
+    consumers = [RunningMirror, RestartedMirror, Publisher] + [Replica] * ("://" in source.name)
+    consumers = [stack.enter_context(contextlib.closing(consumer(source))) for consumer in consumers]
+    source.write("UPDATE t SET v = 0")
+    assert [consumer.rows() for consumer in consumers] == [["1|0"]] * len(consumers)
+    getattr(source, event)()
+    # These commits take a new history past the version numbers that the consumers have.
+    source.write("".join(f"INSERT INTO t(id, v) VALUES ({key}, {key});" for key in range(2, 10)) + "DELETE FROM t WHERE id = 9")
+    for consumer in consumers:
+        is_restarted = isinstance(consumer, RestartedMirror)
+        must_refuse = name in REFUSING[event] or name == "cluster" and event in REFOUNDING and not is_restarted
+        rows, refusal = outcome(consumer)
+        assert (rows, bool(refusal)) == (source.rows(), must_refuse), (consumer, rows, refusal)
+        # Two commits to a plain file may become one version.
+        if is_restarted and name != "file":
+            assert consumer.deleted == ["9"] or "the history h lacks" in consumer.warnings, consumer.warnings
+
+
+def check(kind, events=()):
+    events = events or (REFUSING if os.environ.get("MANIAC_STRIDE") == "1" else SAMPLE[kind.__name__])
+    for event in os.environ.get("MANIAC_EVENTS", "").split() or events:
+        print(kind.__name__, event, flush=True)
+        os.mkdir(event)
+        with contextlib.chdir(event), contextlib.ExitStack() as stack:
+            check_cell(kind, event, stack)
+
+
+def retained_history():
+    """Without its cache, a mirror of a URL still reads the versions before the newest checkpoint."""
+    for kind in Bucket, Cluster:
+        os.mkdir(kind.__name__)
+        with contextlib.chdir(kind.__name__), contextlib.closing(kind("main")) as source:
+            os.environ["MANIAC_CACHE_DIR"] = os.path.abspath("cache")
+            mirror = RestartedMirror(source)
+            mirror.rows()
+            source.write("INSERT INTO t VALUES (9, 1); SELECT maniac_tag('paid'); UPDATE t SET v = 2; DELETE FROM t WHERE id = 9")
+            source.write("INSERT INTO t VALUES (3, 3); SELECT maniac_checkpoint(); UPDATE t SET v = 4")
+            shutil.rmtree("cache")
+            assert (mirror.rows(), sorted(mirror.deleted), mirror.warnings) == (source.rows(), ["1", "2"], "NULL"), vars(mirror)
+            mirror.close()
+            shutil.rmtree("cache")
+            version, other = maniac_json("tag", source.store)[0]["version"] + 2, RunningMirror(source)
+            assert other.shell(f"FROM maniac_query_at('m', 'SELECT v FROM t WHERE id = 9', at := {version})") == ["2"]
+            other.close()
+
+
+def switched_link():
+    for name in "one", "two":
+        maniac("sql", name, "--create", f"{SCHEMA}; UPDATE t SET v = {ord(name[0])}")
+    os.environ["MANIAC_LOG"] = "off"
+    os.symlink("one", Store.name)
+    source = Store("main", exists=True)
+    with contextlib.closing(RunningMirror(source)) as mirror, contextlib.closing(Publisher(source)) as publisher:
+        assert mirror.rows() == publisher.rows() == source.rows()
+        os.symlink("two", "next")
+        os.rename("next", Store.name)
+        for consumer in mirror, publisher:
+            rows, refusal = outcome(consumer)
+            assert refusal and rows == source.rows()
+
+
+def names():
+    """Each command and function takes each kind of source, or says why not."""
+    os.environ["MANIAC_CACHE_DIR"] = os.path.abspath("cache")
+    for kind in Store, File, Bucket, Cluster:
+        os.mkdir(kind.__name__)
+        with contextlib.chdir(kind.__name__), contextlib.closing(kind("live")) as source, contextlib.closing(duckdb()) as shell:
+            source.write("UPDATE t SET v = 7")
+            for command in "sql", "query":
+                assert maniac(command, source.name, "SELECT v FROM t") == "v\n10\n"
+                on_branch = [f"{source.name}/live"] if kind is Cluster else [source.name, "--branch=live"]
+                assert maniac(command, *on_branch, "SELECT v FROM t") == "v\n7\n"
+            assert shell(f"FROM maniac_scan('{source.name}', 't')") == ["1|10"]
+            maniac("export", source.name, "copy.db")
+            maniac("log", source.name)
+            published = maniac("publish", source.name, "-", "--once", code=int(kind is Cluster))
+            assert ("give name (--name)" if kind is Cluster else '"topic":"shop.') in published, published
+    for name, advice in ("file:x.maniac?vfs=maniac", "give only x.maniac"), ("https://host/x", "scheme https"):
+        for command in ["sql", name, "--create", "SELECT 1"], ["query", name, "FROM t"], ["publish", name, "-"], ["restore", name, "x.db"]:
+            assert advice in maniac(*command, code=1), command
+        for function in "attach", "attach_all", "log":
+            call = f"LOAD '{DIST}/maniac.duckdb_extension'; CALL maniac_{function}('{name}')"
+            assert advice in subprocess.run([ROOT / ".venv/tools/duckdb", "-unsigned", "-c", call], capture_output=True, text=True).stderr, call
+
+
+run_case(globals() | {kind.__name__.lower(): lambda kind=kind: check(kind) for kind in (Store, File, Bucket, Cluster)}
+         | {"restored_bucket": lambda: check(Bucket, ["restore"])})
