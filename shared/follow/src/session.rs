@@ -99,7 +99,7 @@ impl Session {
         let journal = AppFile::open(path, Role::Journal)?.map(|journal| journal.read_array(0)).transpose()?;
         let has_wal = Os.stat(&Role::Wal.path(path)).is_ok_and(|wal| wal.length > 0);
         let reader = match has_wal || header.is_wal && journal.flatten() != Some(MAGIC) {
-            true => Reader::Wal(Box::new(WalReader::new(database, header, baseline))),
+            true => Reader::Wal(Box::new(WalReader::new(database, header, file_bytes, baseline))),
             false => Reader::Rollback(Box::new(RollbackReader::new(database, header, recorded, baseline))),
         };
         Ok(Session { reader, verifier, page_size: header.page_size as u64, file_bytes })

@@ -1,6 +1,8 @@
 //! Tables of inputs for the readers of SQLite's files. `sql-tests/hosts/followed_logs.py` compares
 //! them with SQLite on random inputs.
 
+mod truncation;
+
 use crate::files::app_file::{AppFile, Role};
 use crate::files::database::DatabaseHeader;
 use crate::rollback::journal_file::JournalFile;

@@ -7,7 +7,7 @@ use maniac_base::PageNo;
 use crate::error::{FollowError, Result};
 use crate::files::database::{DatabaseFile, DatabaseHeader, INCOMPLETE};
 use crate::files::events::FileEvents;
-use crate::poll::{Attempt, CHUNK_BYTES, Poll, Stop};
+use crate::poll::{Attempt, CHUNK_BYTES, Poll, Stop, require};
 use crate::recorder::Recorder;
 use crate::resume::baseline::{Baseline, CommonPages};
 use crate::wal::cursor::WalCursor;
@@ -28,6 +28,9 @@ struct Comparison {
     header_pages: Option<u32>,
     /// The size in the file's header, once the whole file has been read.
     file_pages: Option<u32>,
+    /// The smallest of the file's size at the start and the sizes of all commits since. No
+    /// checkpoint truncates the file below it.
+    min_pages: u64,
 }
 
 pub struct WalReader {
@@ -40,11 +43,16 @@ pub struct WalReader {
 }
 
 impl WalReader {
-    pub fn new(database: DatabaseFile, format: DatabaseHeader, baseline: Option<Baseline>) -> WalReader {
-        let (queue, comparison) = Default::default();
+    pub fn new(
+        database: DatabaseFile,
+        format: DatabaseHeader,
+        file_bytes: u64,
+        baseline: Option<Baseline>,
+    ) -> WalReader {
+        let comparison = Comparison { min_pages: file_bytes / format.page_size as u64, ..Comparison::default() };
         WalReader {
             cursor: WalCursor::new(database, format),
-            queue,
+            queue: FrameQueue::default(),
             comparison: Some(comparison),
             baseline,
             is_resumed: false,
@@ -106,6 +114,7 @@ impl WalReader {
                 recorder.write_if_changed(frame.page_no(), frame.page())?;
                 comparison.from_frames.insert(frame.page_no());
                 comparison.committed_pages = frame.commit_size();
+                comparison.min_pages = comparison.min_pages.min(frame.commit_size().map_or(u64::MAX, u64::from));
                 if frame.page_no() == PageNo(1) {
                     comparison.header_pages =
                         DatabaseHeader::parse(frame.page()).ok().and_then(|header| header.page_count);
@@ -133,6 +142,8 @@ impl WalReader {
             let zeroes = vec![0; self.cursor.format.page_size];
             for no in (comparison.compared_pages..page_count).map(|before| PageNo(before + 1)) {
                 if !comparison.from_frames.contains(&no) {
+                    // Another program's truncation is visible before its event.
+                    require(u64::from(no.0) > comparison.min_pages, INCOMPLETE)?;
                     recorder.write_if_changed(no, &zeroes)?;
                 }
             }
@@ -174,6 +185,8 @@ impl Comparison {
         if length < CHUNK_BYTES {
             self.file_pages =
                 Some(database.header()?.and_then(|header| header.page_count).unwrap_or(self.compared_pages));
+            // If the file has shrunk meanwhile, the frames must account for the pages beyond its end.
+            self.compared_pages = self.compared_pages.min(database.stored_pages(format.page_size)?);
         }
         Ok(())
     }
