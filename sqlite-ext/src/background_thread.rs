@@ -5,10 +5,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use maniac_base::Kind;
-use maniac_disk::threads;
-use parking_lot::{Condvar, Mutex};
+use maniac_disk::{Condvar, threads};
+use parking_lot::Mutex;
 
 use crate::errors::{VfsError, VfsResult};
+use crate::host_mutexes;
 
 /// The state that a thread shares with its owner.
 #[derive(Default)]
@@ -26,7 +27,10 @@ impl Control {
 
     /// Sleeps, unless the thread is stopped first.
     pub fn sleep(&self, duration: Duration) {
-        self.stopped.wait_while_for(&mut self.is_stopping.lock(), |is_stopping| !*is_stopping, duration);
+        let mut is_stopping = self.is_stopping.lock();
+        if !*is_stopping {
+            self.stopped.wait_for(&mut is_stopping, duration);
+        }
     }
 }
 
@@ -34,12 +38,11 @@ impl Control {
 pub struct BackgroundThread {
     pub control: Arc<Control>,
     thread: Option<JoinHandle<()>>,
-    /// A forked child has no such thread.
-    process_id: u32,
 }
 
 impl BackgroundThread {
     pub fn spawn(name: &str, run: impl FnOnce(&Control) + Send + 'static) -> VfsResult<BackgroundThread> {
+        host_mutexes::hold_during_forks();
         let control = Arc::<Control>::default();
         let shared = control.clone();
         let thread = threads::spawn(name, move || {
@@ -48,16 +51,13 @@ impl BackgroundThread {
             }
         });
         let thread = thread.map_err(|error| VfsError::new(Kind::Unavailable, error.to_string()))?;
-        Ok(BackgroundThread { control, thread: Some(thread), process_id: std::process::id() })
+        Ok(BackgroundThread { control, thread: Some(thread) })
     }
 }
 
 impl Drop for BackgroundThread {
     fn drop(&mut self) {
         let Some(thread) = self.thread.take() else { return };
-        if self.process_id != std::process::id() {
-            return std::mem::forget(thread);
-        }
         *self.control.is_stopping.lock() = true;
         self.control.stopped.notify_all();
         drop(thread.join());

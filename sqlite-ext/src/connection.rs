@@ -24,6 +24,7 @@ pub fn with_session<T>(db: &Connection, call: impl FnOnce(&mut Session) -> VfsRe
     // SAFETY: a `Connection` is not shared between threads, and no statement runs inside `call`, so
     // there is no other reference to the session.
     let session = unsafe { session_of(file_of(db, &schema_of(db)?)) }.ok_or_else(no_store)?;
+    session.database.store().check_process()?;
     session.database.switch_to_replacement()?;
     session.database.store().cluster_node().wait_for_pending()?;
     call(session)

@@ -4,9 +4,11 @@
 
 use std::ffi::{CString, c_int};
 use std::fmt::Display;
+use std::io::Write;
 
 use maniac_base::Kind;
 use maniac_connection::ConnectionError;
+use maniac_disk::os::duplicate_stderr;
 use maniac_follow::FollowError;
 use maniac_history::HistoryError;
 use maniac_merge::MergeError;
@@ -138,6 +140,12 @@ impl From<RemoteError> for VfsError {
             error => VfsError::new(error.kind(), &error),
         }
     }
+}
+
+/// Writes a line to standard error. `eprintln!` takes a lock, which a forked child could inherit.
+pub fn print(line: &str) {
+    // Without a standard error, the line cannot be shown anywhere.
+    let _ = duplicate_stderr().and_then(|mut stderr| stderr.write_all(format!("{line}\n").as_bytes()));
 }
 
 /// Writes a warning to SQLite's error log.

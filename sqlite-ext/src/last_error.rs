@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use maniac_connection::ConnectionId;
+use maniac_disk::os::ProcessLocal;
 use parking_lot::Mutex;
 use rusqlite::ffi;
 
@@ -35,7 +36,7 @@ struct Failure {
 }
 
 /// The slots of open connections, by handle address, which is all that a VFS knows of a connection.
-static CONNECTIONS: Mutex<BTreeMap<usize, ErrorSlot>> = Mutex::new(BTreeMap::new());
+static CONNECTIONS: ProcessLocal<Mutex<BTreeMap<usize, ErrorSlot>>> = ProcessLocal::new(Mutex::default);
 
 thread_local! {
     /// The slot for errors without a known connection.

@@ -11,6 +11,7 @@ mod entry_point;
 mod errors;
 mod freshness;
 mod functions;
+mod host_mutexes;
 mod last_error;
 mod session;
 mod tables;

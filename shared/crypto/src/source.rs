@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use parking_lot::Mutex;
+use maniac_disk::os::ProcessSetting;
 use zeroize::Zeroizing;
 
 use crate::key::MasterKey;
@@ -34,11 +34,11 @@ pub enum KeyChoice {
 }
 
 /// The key that this process was given.
-static PROCESS: Mutex<Option<MasterKey>> = Mutex::new(None);
+static PROCESS: ProcessSetting<Option<MasterKey>> = ProcessSetting::unset();
 
 /// Sets or clears the default key for stores that this process opens afterwards.
 pub fn set_process_key(key: Option<MasterKey>) {
-    *PROCESS.lock() = key;
+    PROCESS.update(|current| *current = key);
 }
 
 impl KeyChoice {
@@ -68,7 +68,7 @@ impl KeyChoice {
 }
 
 fn ambient() -> Result<Option<GivenKey>, String> {
-    if let Some(key) = PROCESS.lock().clone() {
+    if let Some(key) = PROCESS.get() {
         return Ok(Some(GivenKey { key, from: "maniac_key()".into(), choice: KeyChoice::Ambient }));
     }
     let set = |name| match std::env::var_os(name) {

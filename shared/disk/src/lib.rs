@@ -10,6 +10,7 @@
 compile_error!("Maniac needs 64-bit Linux or macOS. On Windows, build and run it in WSL 2.");
 
 mod access;
+mod condvar;
 pub mod os;
 #[cfg(feature = "sim")]
 pub mod sim;
@@ -25,6 +26,7 @@ use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 pub use access::Access;
+pub use condvar::Condvar;
 pub use whole::{discard_temporary, read_whole, replace_whole};
 pub use words::{CUTS, HEAD_BYTES, HeadWords, SLOTS, Slot, Slots};
 
@@ -142,7 +144,7 @@ pub trait Disk: Send + Sync {
     /// Returns an id that changes at each reboot, or zeroes if it is unknown.
     fn boot(&self) -> [u64; 2];
     /// Returns a counter that differs between a forked child and its parent. Forks are counted from
-    /// the time the first lock file is opened.
+    /// the first use of a lock file or of an [`os::ProcessLocal`].
     fn forks(&self) -> u64;
     /// Starts a detached thread.
     fn spawn(&self, name: &str, run: Box<dyn FnOnce() + Send>) -> io::Result<()>;

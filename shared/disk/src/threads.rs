@@ -8,10 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Builder, JoinHandle};
 use std::time::Duration;
 
+use crate::os::ProcessLocal;
+
 /// The delay before work that has panicked is tried again.
 pub const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-static FIRST_PANIC: OnceLock<String> = OnceLock::new();
+static FIRST_PANIC: ProcessLocal<OnceLock<String>> = ProcessLocal::new(OnceLock::new);
 
 /// Describes the first panic of a background thread or task in this process.
 pub fn first_panic() -> Option<&'static str> {

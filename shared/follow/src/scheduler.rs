@@ -4,9 +4,9 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use maniac_disk::os::Os;
-use maniac_disk::{Disk, threads};
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use maniac_disk::os::{Os, ProcessLocal};
+use maniac_disk::{Condvar, Disk, threads};
+use parking_lot::{Mutex, MutexGuard};
 
 /// File events cause at most one step in this time.
 pub const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -58,7 +58,7 @@ impl<J: Job> Scheduled<J> {
             let weak = weak.clone();
             let job = job(Arc::new(move |is_urgent| weak.upgrade().iter().for_each(|job| job.wake(is_urgent))));
             let timing = Timing { next_step: None, last_step: Instant::now(), has_thread: false, is_alive: true };
-            Scheduled { job: Mutex::new(Some(job)), timing: Mutex::new(timing), rescheduled: Condvar::new() }
+            Scheduled { job: Mutex::new(Some(job)), timing: Mutex::new(timing), rescheduled: Condvar::default() }
         });
         register(Arc::downgrade(&scheduled) as Weak<dyn PeriodicCheck>)?;
         scheduled.wake(true);
@@ -73,7 +73,7 @@ impl<J: Job> Scheduled<J> {
         let mut timing = self.timing.lock();
         let time = timing.last_step + if is_urgent { Duration::ZERO } else { MIN_POLL_INTERVAL };
         if timing.schedule(time) {
-            self.rescheduled.notify_one();
+            self.rescheduled.notify_all();
         }
         if timing.is_alive && !timing.has_thread {
             let scheduled = self.clone();
@@ -87,7 +87,7 @@ impl<J: Job> Scheduled<J> {
     /// Waits for the current step, and returns the job unless it has ended.
     pub fn stop(&self) -> Option<J> {
         self.timing.lock().is_alive = false;
-        self.rescheduled.notify_one();
+        self.rescheduled.notify_all();
         self.job.lock().take()
     }
 
@@ -95,7 +95,7 @@ impl<J: Job> Scheduled<J> {
         let mut timing = self.timing.lock();
         while let Some(time) = timing.next_step.filter(|_| timing.is_alive) {
             if Instant::now() < time {
-                self.rescheduled.wait_until(&mut timing, time);
+                self.rescheduled.wait_for(&mut timing, time.saturating_duration_since(Instant::now()));
                 continue;
             }
             timing.next_step = None;
@@ -137,20 +137,20 @@ impl<J: Job> PeriodicCheck for Scheduled<J> {
     }
 }
 
+#[derive(Default)]
 struct Jobs {
     jobs: Vec<Weak<dyn PeriodicCheck>>,
-    /// The fork count of the process that runs the timer thread, while that thread runs.
-    timer: Option<u64>,
+    has_timer_thread: bool,
 }
 
-static JOBS: Mutex<Jobs> = Mutex::new(Jobs { jobs: Vec::new(), timer: None });
+static JOBS: ProcessLocal<Mutex<Jobs>> = ProcessLocal::new(Mutex::default);
 
 /// Has `job` checked every two seconds, until it is dropped.
 pub fn register(job: Weak<dyn PeriodicCheck>) -> io::Result<()> {
     let mut all = JOBS.lock();
-    if all.timer != Some(Os.forks()) {
+    if !all.has_timer_thread {
         Os.spawn("maniac-poll", Box::new(threads::restarting(check_idle_jobs)))?;
-        *all = Jobs { jobs: Vec::new(), timer: Some(Os.forks()) };
+        all.has_timer_thread = true;
     }
     all.jobs.push(job);
     Ok(())
@@ -162,7 +162,7 @@ fn check_idle_jobs() {
         let mut all = JOBS.lock();
         all.jobs.retain(|job| job.strong_count() > 0);
         if all.jobs.is_empty() {
-            return all.timer = None;
+            return all.has_timer_thread = false;
         }
         let jobs = all.jobs.clone();
         drop(all);

@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use maniac_base::Version;
-use maniac_disk::Disk;
-use parking_lot::{Condvar, Mutex};
+use maniac_disk::{Condvar, Disk};
+use parking_lot::Mutex;
 
 use crate::error::LogError;
 use crate::files::LogFiles;
@@ -48,7 +48,7 @@ impl Syncer {
             head,
             lock: OnceLock::new(),
             state: Mutex::default(),
-            done: Condvar::new(),
+            done: Condvar::default(),
             active: Mutex::default(),
         }
     }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, LazyLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
 use maniac_base::{BranchId, Version};
+use maniac_disk::os::ProcessLocal;
 use maniac_disk::threads;
 use maniac_log::{Durability, EntryCopy};
 use maniac_store::{Acknowledged, Lease, OnWritten, Store, StoreError, TaskLock};
@@ -77,11 +78,11 @@ pub struct Member {
 }
 
 /// The nodes that this process runs.
-static RUNNING: LazyLock<Mutex<Vec<Arc<Member>>>> = LazyLock::new(Mutex::default);
+static RUNNING: ProcessLocal<Mutex<Vec<Arc<Member>>>> = ProcessLocal::new(Mutex::default);
 
 /// The stores whose nodes this process was asked to run, and cannot run now. Its lock is taken
 /// before that of `RUNNING`.
-static STANDBYS: Mutex<Vec<Standby>> = Mutex::new(Vec::new());
+static STANDBYS: ProcessLocal<Mutex<Vec<Standby>>> = ProcessLocal::new(Mutex::default);
 
 struct Standby {
     store: Weak<Store>,

@@ -3,9 +3,9 @@
 use std::cmp::Ordering;
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::LazyLock;
 
 use maniac_base::Version;
+use maniac_disk::os::ProcessLocal;
 use maniac_log::{EntryCopy, EntryKind};
 use openraft::async_runtime::AsyncRuntime;
 use openraft::entry::RaftPayload;
@@ -34,7 +34,7 @@ impl RaftPayload for Payload {
 
     fn blank() -> Payload {
         // openraft starts every payload from a blank one, so build it only once.
-        static BLANK: LazyLock<EntryCopy> = LazyLock::new(|| membership::entry(EntryKind::Blank, &[]));
+        static BLANK: ProcessLocal<EntryCopy> = ProcessLocal::new(|| membership::entry(EntryKind::Blank, &[]));
         Payload(BLANK.clone())
     }
 

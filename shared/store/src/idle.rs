@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use maniac_crypto::GivenKey;
-use maniac_disk::os::Os;
+use maniac_disk::os::{Os, ProcessLocal};
 use maniac_disk::threads;
 use maniac_disk::{Disk, Stat};
 use maniac_log::{HEADER, SuspendedLog};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::StoreError;
 use crate::manifests::catalog;
@@ -58,14 +58,22 @@ impl Fingerprint {
     }
 }
 
+#[derive(Default)]
 struct IdleStores {
     /// In the order in which they were closed.
     stores: Vec<IdleStore>,
-    /// The fork count of the process that runs the timer thread, while that thread runs.
-    timer: Option<u64>,
+    has_timer_thread: bool,
 }
 
-static IDLE: Mutex<IdleStores> = Mutex::new(IdleStores { stores: Vec::new(), timer: None });
+static IDLE: ProcessLocal<Mutex<IdleStores>> = ProcessLocal::with_cleanup(Mutex::default, close_inherited);
+
+/// Closes a forked child's copies of its parent's files, which would keep deleted segments on disk.
+fn close_inherited(parents: &Mutex<IdleStores>) {
+    if let Some(idle) = parents.try_lock() {
+        // Unlocking could try to wake a thread of the parent.
+        MutexGuard::leak(idle).stores.clear();
+    }
+}
 
 /// Keeps the state of a store that has just lost its last user. If that fails, the store is closed.
 pub(crate) fn keep(directory: DirectoryId, state: &OpenState) {
@@ -79,12 +87,10 @@ pub(crate) fn keep(directory: DirectoryId, state: &OpenState) {
     let Ok(Some(store)) = suspended else { return };
     state.epochs.clear_past();
     let mut idle = IDLE.lock();
-    // A forked child does not inherit the thread.
-    if idle.timer != Some(Os.forks()) && Os.spawn("maniac-idle", Box::new(threads::restarting(close_expired))).is_err()
-    {
+    if !idle.has_timer_thread && Os.spawn("maniac-idle", Box::new(threads::restarting(close_expired))).is_err() {
         return;
     }
-    idle.timer = Some(Os.forks());
+    idle.has_timer_thread = true;
     idle.stores.push(store);
     let evicted = (idle.stores.len() > MAX_IDLE_STORES).then(|| idle.stores.remove(0));
     // Close files only after releasing the lock.
@@ -104,11 +110,12 @@ pub(crate) fn take(directory: DirectoryId, key: Option<&GivenKey>) -> Option<Ope
 
 /// Closes each idle store when it expires, and returns when none is left.
 fn close_expired() {
+    Os.sleep(IDLE_TIMEOUT);
     loop {
         let (mut idle, now_ns) = (IDLE.lock(), Os.monotonic_ns());
         let expired: Vec<IdleStore> = idle.stores.extract_if(.., |store| store.expires_ns <= now_ns).collect();
         let next_ns = idle.stores.first().map(|store| store.expires_ns);
-        idle.timer = idle.timer.filter(|_| next_ns.is_some());
+        idle.has_timer_thread = next_ns.is_some();
         drop(idle);
         drop(expired);
         let Some(next_ns) = next_ns else { return };

@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::{Arc, LazyLock, Weak};
+use std::sync::{Arc, Weak};
 
 use maniac_base::{Kind, StoreId, Version};
 use maniac_chunk::Compression;
 use maniac_crypto::{GivenKey, KeyChoice};
 use maniac_disk::Disk;
-use maniac_disk::os::{Os, process_access};
+use maniac_disk::os::{Os, ProcessLocal, process_access};
 use maniac_log::{Log, LogError, open_key_file};
 use parking_lot::Mutex;
 
@@ -47,7 +47,7 @@ pub struct OpenOptions {
 /// The open stores of this process by directory (device and inode), so that connections share one
 /// index.
 type OpenStores = HashMap<(u64, u64), Weak<Store>>;
-static OPEN: LazyLock<Mutex<OpenStores>> = LazyLock::new(Mutex::default);
+static OPEN: ProcessLocal<Mutex<OpenStores>> = ProcessLocal::new(Mutex::default);
 
 impl Store {
     /// Opens the store at `path`, with the key of the process or the environment if there is one.
@@ -70,8 +70,7 @@ impl Store {
         let mut open = OPEN.lock();
         let identity = open_directory(&(Arc::new(Os) as _), path, options)?;
         open.retain(|_, store| store.strong_count() > 0);
-        let usable = |store: &Arc<Store>| store.check_process().is_ok() && store.is_in_place();
-        if let Some(store) = open.get(&identity).and_then(Weak::upgrade).filter(usable) {
+        if let Some(store) = open.get(&identity).and_then(Weak::upgrade).filter(|store| store.is_in_place()) {
             store.log().check_key(key.as_ref())?;
             return Ok(store);
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{Kind, PageSource};
+use maniac_disk::os::ProcessLocal;
 use maniac_log::Log;
 use parking_lot::Mutex;
 
@@ -29,7 +30,7 @@ const LARGE_BYTES: u64 = 1 << 20;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The device and the bytes of each large write that is in progress in this process.
-static CLAIMS: Mutex<Vec<(u64, u64)>> = Mutex::new(Vec::new());
+static CLAIMS: ProcessLocal<Mutex<Vec<(u64, u64)>>> = ProcessLocal::new(Mutex::default);
 
 /// Keeps other stores of this process from counting on the space of an admitted write, until it is
 /// dropped.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind::NotFound;
 
 use maniac_crypto::{GivenKey, KeyChoice};
+use maniac_disk::os::ProcessSetting;
 use maniac_disk::{read_whole, replace_whole};
 use maniac_remote::{Bucket, RemoteError};
 use maniac_store::Store;
-use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
 use crate::error::{Result, SyncError};
@@ -17,7 +17,7 @@ const KEYFILE: &str = "keyfile";
 const MAX_BYTES: u64 = 1 << 20;
 
 /// The options that this process was last given for a URL. Their secrets are never stored.
-static GIVEN_OPTIONS: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
+static GIVEN_OPTIONS: ProcessSetting<BTreeMap<String, String>> = ProcessSetting::unset();
 
 /// A bucket, and the source of the key for its objects.
 pub struct Location {
@@ -52,7 +52,7 @@ impl Location {
         let bucket = Bucket::open(&url, &options)?;
         bucket.require_conditions("an origin")?;
         if !options.is_empty() {
-            GIVEN_OPTIONS.lock().insert(bucket.url().to_owned(), options);
+            GIVEN_OPTIONS.update(|given| drop(given.insert(bucket.url().to_owned(), options)));
         }
         Ok(Location { bucket, keyfile })
     }
@@ -72,7 +72,7 @@ impl Location {
         let setting = setting.map_err(SyncError::io(&path, "read"))?;
         let [url, options, keyfile] = ["url", "options", KEYFILE].map(|name| setting[name].as_str());
         let url = url.unwrap_or_default();
-        let given = GIVEN_OPTIONS.lock().get(url).cloned();
+        let given = GIVEN_OPTIONS.get().remove(url);
         let bucket = Bucket::open(url, given.as_deref().or(options).unwrap_or_default())?;
         bucket.require_conditions("an origin")?;
         Ok(Location { bucket, keyfile: keyfile.map(str::to_owned) })

@@ -2,10 +2,10 @@
 //! one for each request, and would otherwise repeat each estimate that is too low.
 
 use std::num::NonZero;
-use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use lru::LruCache;
+use maniac_disk::os::ProcessLocal;
 use maniac_route::Work;
 use parking_lot::Mutex;
 
@@ -16,18 +16,15 @@ const MAX_SHAPES: NonZero<usize> = NonZero::new(256).unwrap();
 /// For each shape and size class of query, its last time over the formula's, and when it ran.
 type Ratios = LruCache<(u64, i32), (f64, Instant)>;
 
-/// Nothing waits for the lock, because a forked process may have inherited it in the locked state.
-static RATIOS: LazyLock<Mutex<Ratios>> = LazyLock::new(|| Mutex::new(LruCache::new(MAX_SHAPES)));
+static RATIOS: ProcessLocal<Mutex<Ratios>> = ProcessLocal::new(|| Mutex::new(LruCache::new(MAX_SHAPES)));
 
 /// Records the milliseconds that SQLite has needed.
 pub fn observe(shape: u64, work: &Work, elapsed_ms: f64) {
-    if let Some(mut ratios) = RATIOS.try_lock() {
-        ratios.put((shape, work.size_class()), (elapsed_ms / work.store_ms(), Instant::now()));
-    }
+    RATIOS.lock().put((shape, work.size_class()), (elapsed_ms / work.store_ms(), Instant::now()));
 }
 
 /// Returns the factor by which SQLite has recently been slower than the formula, if it has.
 pub fn excess(shape: u64, work: &Work) -> Option<f64> {
-    let (ratio, observed) = *RATIOS.try_lock()?.get(&(shape, work.size_class()))?;
+    let (ratio, observed) = *RATIOS.lock().get(&(shape, work.size_class()))?;
     (ratio > 1.0 && observed.elapsed() < MAX_AGE).then_some(ratio)
 }

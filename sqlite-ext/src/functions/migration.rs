@@ -10,7 +10,7 @@ use rusqlite::functions::Context;
 use super::caller::{connection, should_continue, with_own_transaction};
 use super::merge::set_conflicts;
 use super::progress::Progress;
-use crate::errors::{VfsResult, warn};
+use crate::errors::{VfsResult, print, warn};
 
 /// Runs a step with the name in the first argument, and shows its progress.
 fn observe<T>(
@@ -41,7 +41,7 @@ pub fn start(context: &Context<'_>) -> Result<String> {
         let mut migration = Migration::create(branch, name, &script, foreign_keys, observer)?;
         for warning in migration.warnings() {
             // The function's result is a state, so the warning is printed and logged.
-            eprintln!("maniac: warning: {warning}");
+            print(&format!("maniac: warning: {warning}"));
             warn(warning);
         }
         Ok(migration.prepare()?.name().to_owned())

@@ -1,10 +1,11 @@
 //! Presents a connection to a store as an SQLite database file.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Presence, SourceKind, Version, duration};
 use maniac_connection::{ConnectionId, Level, Process, StoreCommitter, Target};
+use maniac_disk::os::ProcessLocal;
 use maniac_history::{Bookmark, Stream, named_head};
 use maniac_remote::Freshness;
 use maniac_sqlite_host::private_connection::encode_uri_part;
@@ -12,10 +13,10 @@ use maniac_store::{Durability, OpenOptions, QueueTicket, Snapshot, Store, Versio
 use rusqlite::ffi;
 
 use super::uri::Request;
-use crate::errors::{VfsError, VfsResult, warn};
+use crate::errors::{VfsError, VfsResult, print, warn};
 
 /// The state that all databases of this process share.
-pub static PROCESS: LazyLock<Arc<Process>> = LazyLock::new(|| Process::new(warn));
+pub static PROCESS: ProcessLocal<Arc<Process>> = ProcessLocal::new(|| Process::new(warn));
 
 /// Parses the value of `maniac_read`. A bare number is in milliseconds, as in the pragma's result.
 fn max_staleness(value: &str) -> VfsResult<Option<Duration>> {
@@ -34,7 +35,7 @@ fn max_staleness(value: &str) -> VfsResult<Option<Duration>> {
 pub fn finish_uploads(store: &Arc<Store>) {
     if let Err(error) = maniac_remote::finish(store) {
         let message = format!("the upload of {} is incomplete: {error}", store.path().display());
-        eprintln!("maniac: {message}");
+        print(&format!("maniac: {message}"));
         tracing::warn!(%error, "the final upload failed");
         warn(&message);
     }

@@ -1,16 +1,19 @@
 //! Implements `sqlite3_io_methods` for a database and its journal.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
+use std::sync::Once;
 
 use maniac_base::Kind;
 use maniac_connection::{ConnectionError, bytes};
+use maniac_disk::Disk;
+use maniac_disk::os::{Os, ProcessLocal};
 use maniac_sqlite_host::DraftFile;
 use rusqlite::ffi;
 
 use super::database::Pragma;
 use super::journal::Journal;
 use super::waiting;
-use crate::errors::{VfsError, VfsResult, catch_panic};
+use crate::errors::{VfsError, VfsResult, catch_panic, print};
 use crate::last_error::{ErrorSlot, report};
 use crate::session::Session;
 
@@ -30,6 +33,27 @@ pub struct FileHandle {
     pub connection: *mut *mut ffi::sqlite3,
     /// True if a lock failed with `SQLITE_BUSY` and no write lock was granted since.
     pub was_busy: bool,
+    /// The fork count of the process that opened the file.
+    pub forks: u64,
+}
+
+/// Returns true in a forked child of the process that opened the file. The child must neither use
+/// nor drop the file's state, whose locks the parent's other threads may have held.
+///
+/// # Safety
+/// `file` was initialized by `open`.
+unsafe fn is_inherited(file: *mut ffi::sqlite3_file) -> bool {
+    // SAFETY: guaranteed by the caller.
+    unsafe { (*file.cast::<FileHandle>()).forks != Os.forks() }
+}
+
+/// Returns the error for an inherited file. A process prints it once, since SQLite hides the text.
+fn fork_error() -> VfsError {
+    static PRINTED: ProcessLocal<Once> = ProcessLocal::new(Once::new);
+    let message = "the connection was opened before this process forked; open it again in the child";
+    let error = VfsError::new(Kind::Misuse, message);
+    PRINTED.call_once(|| print(&error.labelled()));
+    error
 }
 
 /// Returns the session of a file handle, if this VFS opened it.
@@ -59,6 +83,10 @@ pub fn contain(error_slot: impl FnOnce() -> ErrorSlot, call: impl FnOnce() -> Vf
 /// # Safety
 /// `file` is a handle that `open` has filled, as all handles with `METHODS` are.
 unsafe fn on_file(file: *mut ffi::sqlite3_file, call: impl FnOnce(&mut OpenFile) -> VfsResult<c_int>) -> c_int {
+    // SAFETY: guaranteed by the caller.
+    if unsafe { is_inherited(file) } {
+        return contain(ErrorSlot::of_thread, || Err(fork_error()));
+    }
     // SAFETY: guaranteed by the caller; SQLite uses a file from one thread at a time.
     let (file, connection) = unsafe {
         let handle = file.cast::<FileHandle>();
@@ -107,6 +135,10 @@ pub static METHODS: ffi::sqlite3_io_methods = {
 };
 
 unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
+    // SAFETY: `file` was initialized by `open`.
+    if unsafe { is_inherited(file) } {
+        return ffi::SQLITE_OK;
+    }
     contain(ErrorSlot::of_thread, || {
         // SAFETY: `open` leaked the box into the handle, and SQLite closes a file once.
         let file = unsafe { Box::from_raw((*file.cast::<FileHandle>()).file) };
@@ -221,6 +253,10 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
 
 unsafe extern "C" fn unlock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
     // SAFETY: `file` was initialized by `open`.
+    if unsafe { is_inherited(file) } {
+        return ffi::SQLITE_OK;
+    }
+    // SAFETY: `file` was initialized by `open`.
     unsafe {
         let connection = connection_of(file);
         on_file(file, |file| {
@@ -244,6 +280,10 @@ unsafe extern "C" fn check_reserved_lock(_: *mut ffi::sqlite3_file, out: *mut c_
 unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argument: *mut c_void) -> c_int {
     // SAFETY: `file` was initialized by `open`, and `argument` has the type documented for `op`.
     unsafe {
+        if op == ffi::SQLITE_FCNTL_HAS_MOVED {
+            // SQLite also asks this when it closes an inherited file, which is no error.
+            return ffi::SQLITE_NOTFOUND;
+        }
         if op == ffi::SQLITE_FCNTL_PDB {
             // SQLite sends this for each connection that opens the file. A second call is the only
             // sign of a shared cache.

@@ -3,7 +3,8 @@
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::path::PathBuf;
 
-use maniac_disk::os::path_from_bytes;
+use maniac_disk::Disk;
+use maniac_disk::os::{Os, path_from_bytes};
 use maniac_sqlite_host::DraftFile;
 use rusqlite::ffi;
 
@@ -13,7 +14,7 @@ use super::journal::Journal;
 use super::parent::{forwards_plain_files, parent};
 use super::private_cache;
 use super::uri::{self, PlainName, Request};
-use crate::errors::VfsError;
+use crate::errors::{VfsError, print};
 use crate::last_error::{ErrorSlot, report};
 use crate::session::Session;
 
@@ -103,7 +104,7 @@ pub unsafe extern "C" fn open(
                 let session = Request::new(path, flags, &keys, parameter).and_then(|request| Session::open(&request));
                 let session = session.map_err(VfsError::on_opening);
                 if let (Err(error), None) = (&session, parameter("quiet")) {
-                    eprintln!("{}", error.labelled());
+                    print(&error.labelled());
                 }
                 OpenFile::Database(Box::new(session?))
             } else {
@@ -129,6 +130,7 @@ pub unsafe extern "C" fn open(
             (*file.cast::<FileHandle>()).file = Box::into_raw(Box::new(opened));
             (*file.cast::<FileHandle>()).connection = connection;
             (*file.cast::<FileHandle>()).was_busy = false;
+            (*file.cast::<FileHandle>()).forks = Os.forks();
             Ok(ffi::SQLITE_OK)
         });
         if code == ffi::SQLITE_OK {

@@ -2,6 +2,7 @@
 
 use std::ffi::{CStr, c_int};
 
+use maniac_disk::os::ProcessLocal;
 use parking_lot::Mutex;
 use rusqlite::ffi;
 
@@ -10,7 +11,7 @@ use super::parent::{self, DEFAULT_NAME, NAME, platform, set_platform};
 use super::{names, open};
 
 /// Makes looking up and registering a VFS atomic.
-static REGISTERING: Mutex<()> = Mutex::new(());
+static REGISTERING: ProcessLocal<Mutex<()>> = ProcessLocal::new(Mutex::default);
 
 /// Registers the VFS, once per process.
 pub fn register() -> rusqlite::Result<()> {

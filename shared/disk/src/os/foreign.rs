@@ -14,13 +14,14 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 
+use super::ProcessLocal;
 use super::facilities::IsolatedFile;
 use super::fork::ForkSafeFile;
 use super::lock::{LockMode, Op, conflicting_lock, lock_bytes, unlock_all};
 
 const MAX_PARKED: usize = 64;
 
-static PARKED: Mutex<Vec<ForkSafeFile>> = Mutex::new(Vec::new());
+static PARKED: ProcessLocal<Mutex<Vec<ForkSafeFile>>> = ProcessLocal::new(Mutex::default);
 
 /// A read-only handle whose locks and lifetime do not affect the other handles of its process.
 pub struct ForeignFile(Handle);

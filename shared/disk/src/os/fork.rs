@@ -6,9 +6,8 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, IntoRawFd, RawFd};
-use std::sync::atomic::{AtomicI32, AtomicU64, Ordering::SeqCst};
-use std::sync::{Mutex, PoisonError};
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering::SeqCst};
 
 /// Incremented in the child at each fork.
 static FORKS: AtomicU64 = AtomicU64::new(0);
@@ -48,17 +47,32 @@ extern "C" fn in_child() {
     }
 }
 
-/// Registers the fork handlers, once.
-fn watch() -> io::Result<()> {
-    static WATCHED: Mutex<bool> = Mutex::new(false);
-    let mut watched = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
-    if !*watched {
-        PLACEHOLDER.store(io::pipe()?.0.into_raw_fd(), SeqCst);
-        // SAFETY: the handlers are async-signal-safe. The extensions are never unloaded, and libc
-        // unregisters the handlers of a library that is.
-        match unsafe { libc::pthread_atfork(Some(before), Some(in_parent), Some(in_child)) } {
-            0 => *watched = true,
-            error => return Err(io::Error::from_raw_os_error(error)),
+/// Registers functions that the forking thread runs before and after each fork.
+///
+/// # Panics
+/// Panics if the process is out of memory.
+pub fn at_fork(before: extern "C" fn(), in_parent: extern "C" fn(), in_child: extern "C" fn()) {
+    // SAFETY: the extensions are never unloaded, and libc unregisters the handlers of a library
+    // that is.
+    let code = unsafe { libc::pthread_atfork(Some(before), Some(in_parent), Some(in_child)) };
+    assert_eq!(code, 0, "no memory for the fork handlers");
+}
+
+/// Makes [`forks`] count from now on. It takes no lock, which a child could inherit. Threads that
+/// race therefore register the handlers several times, which is harmless.
+pub(super) fn count_forks() {
+    static IS_COUNTING: AtomicBool = AtomicBool::new(false);
+    if !IS_COUNTING.load(SeqCst) {
+        at_fork(before, in_parent, in_child);
+        IS_COUNTING.store(true, SeqCst);
+    }
+}
+
+fn open_placeholder() -> io::Result<()> {
+    if PLACEHOLDER.load(SeqCst) == NONE {
+        let (pipe, _) = io::pipe()?;
+        if PLACEHOLDER.compare_exchange(NONE, pipe.as_raw_fd(), SeqCst, SeqCst).is_ok() {
+            std::mem::forget(pipe);
         }
     }
     Ok(())
@@ -80,7 +94,8 @@ impl ForkSafeFile {
     /// Opens a file with `open`. If that races with a fork, the file goes to `discard`, and `open`
     /// is called again.
     pub fn open(open: impl Fn() -> io::Result<File>, discard: fn(ForkSafeFile)) -> io::Result<ForkSafeFile> {
-        watch()?;
+        count_forks();
+        open_placeholder()?;
         loop {
             let forks = BEGUN.load(SeqCst);
             let file = open()?;

@@ -24,6 +24,7 @@ mod paths;
 mod permissions;
 mod probe;
 mod process;
+mod process_local;
 mod reopen_guard;
 mod signal;
 #[cfg_attr(target_os = "linux", path = "linux.rs")]
@@ -43,6 +44,7 @@ use crate::{Access, Disk, File, Locks, Map, Open, Space, Stat, Words};
 
 pub use facilities::{ChangeQueue, end_with_parent, prefer_for_oom_kill, shorten_time_slice};
 pub use foreign::ForeignFile;
+pub use fork::at_fork;
 pub use local_socket::{LocalListener, LocalStream, connect_local};
 pub use lock::LockMode;
 pub use new_file::NewFile;
@@ -54,6 +56,7 @@ pub use permissions::{
     access_for_copy, blocked_bits, hand_over, inherit_owner, is_exposed, limit_by_directories, process_access, restrict,
 };
 pub use process::{at_exit, duplicate_stderr, find_symbol, path_of_pipe, peek, thread_cpu_time};
+pub use process_local::{ProcessLocal, ProcessSetting};
 pub use reopen_guard::ReopenGuard;
 pub use signal::ignore_broken_pipes;
 pub use system::{ThreadClock, is_main_thread, lower_thread_priority, nonlocal_file_system, process_start_time};

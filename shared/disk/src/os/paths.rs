@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
+use super::fork::ForkSafeFile;
 use super::permissions::create;
 
 /// Interprets the bytes of a C string as a path. They need not be UTF-8.
@@ -34,14 +35,24 @@ pub fn read_user_file(path: &Path) -> io::Result<String> {
 }
 
 /// Waits for an exclusive `flock` on a file, and holds it until the result is dropped. The file is
-/// created if necessary.
+/// created if necessary. Forked children do not inherit the lock.
 ///
 /// # Errors
 /// Fails if the file cannot be created or locked.
 pub fn lock_whole_file(path: &Path) -> io::Result<impl Send + use<>> {
-    let file = create(fs::File::options().create(true).truncate(false).write(true), path)?;
-    file.lock()?;
-    Ok(file)
+    let open = || create(fs::File::options().create(true).truncate(false).write(true), path);
+    let file = ForkSafeFile::open(open, drop)?;
+    file.file().lock()?;
+    Ok(WholeFileLock(file))
+}
+
+struct WholeFileLock(ForkSafeFile);
+
+impl Drop for WholeFileLock {
+    fn drop(&mut self) {
+        // If this fails, closing the file releases the lock.
+        let _ = self.0.file().unlock();
+    }
 }
 
 /// Works like [`lock_whole_file`], but returns `None` instead of waiting.

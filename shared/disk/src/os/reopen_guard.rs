@@ -13,6 +13,7 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 
+use super::ProcessLocal;
 use super::system::DESCRIPTORS;
 
 /// The locked byte, far beyond the end of any file.
@@ -22,7 +23,7 @@ const BYTE: i64 = 1 << 62;
 type FileId = (u64, u64);
 
 /// One element for each guard of this process.
-static GUARDED: Mutex<Vec<FileId>> = Mutex::new(Vec::new());
+static GUARDED: ProcessLocal<Mutex<Vec<FileId>>> = ProcessLocal::new(Mutex::default);
 
 /// Makes DuckDB's attempts to reopen a file fail, until the file's last guard is dropped.
 pub struct ReopenGuard(FileId);

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_disk::os::{Change, ChangeQueue, Interest, Os, WatchId, shorten_time_slice};
+use maniac_disk::os::{Change, ChangeQueue, Interest, Os, ProcessLocal, WatchId, shorten_time_slice};
 use maniac_disk::{Disk, threads};
 use parking_lot::Mutex;
 
@@ -160,24 +160,20 @@ struct Watcher {
     ordered: ChangeQueue,
     urgent: ChangeQueue,
     routes: Mutex<Routes>,
-    /// The fork count of the process that has the thread.
-    forks: u64,
 }
 
 impl Watcher {
     fn get() -> io::Result<Arc<Watcher>> {
-        static WATCHER: Mutex<Option<Arc<Watcher>>> = Mutex::new(None);
+        static WATCHER: ProcessLocal<Mutex<Option<Arc<Watcher>>>> = ProcessLocal::new(Mutex::default);
         let mut shared = WATCHER.lock();
-        if let Some(watcher) = shared.as_ref().filter(|watcher| watcher.forks == Os.forks()) {
+        if let Some(watcher) = shared.as_ref() {
             return Ok(watcher.clone());
         }
         let (ordered, urgent) = (ChangeQueue::new()?, ChangeQueue::new()?);
-        let watcher = Arc::new(Watcher { ordered, urgent, routes: Mutex::default(), forks: Os.forks() });
+        let watcher = Arc::new(Watcher { ordered, urgent, routes: Mutex::default() });
         let running = watcher.clone();
         Os.spawn("maniac-watch", Box::new(threads::restarting(move || running.run())))?;
-        // A forked child must not drop its parent's subscribers.
-        std::mem::forget(shared.replace(watcher.clone()));
-        Ok(watcher)
+        Ok(shared.insert(watcher).clone())
     }
 
     fn run(&self) {

@@ -3,8 +3,7 @@
 //! A type is the members of a schema other than `optional` and `field`. No field has a default,
 //! because the converter would replace NULL with it.
 
-use std::sync::LazyLock;
-
+use maniac_disk::os::ProcessLocal;
 use maniac_types::ColumnType;
 
 pub const STRING: &str = r#""type":"string""#;
@@ -56,14 +55,14 @@ pub fn column(kind: ColumnType) -> String {
     }
 }
 
-static SOURCE: LazyLock<String> = LazyLock::new(|| {
+static SOURCE: ProcessLocal<String> = ProcessLocal::new(|| {
     let names = ["version", "connector", "name", "ts_ms", "db", "schema", "branch", "txId", "snapshot", "table"];
     let fields = names.map(|name| (name, if matches!(name, "ts_ms" | "txId") { INT64 } else { STRING }));
     record("io.debezium.connector.maniac.Source", &fields)
 });
 
 /// The members of an envelope after its rows.
-static METADATA: LazyLock<String> = LazyLock::new(|| {
+static METADATA: ProcessLocal<String> = ProcessLocal::new(|| {
     let block = record("event.block", &[("id", STRING), ("total_order", INT64), ("data_collection_order", INT64)]);
     let required = [field(r#""source""#, &SOURCE, false), field(r#""op""#, STRING, false)];
     [required, [field(r#""ts_ms""#, INT64, true), field(r#""transaction""#, &block, true)]].concat().join(",")
@@ -88,14 +87,14 @@ pub fn wrap_envelope(topic: &str, before: &str, after: &str, payload: &str) -> S
 }
 
 /// The types of a topic's keys and values.
-pub type TopicTypes = LazyLock<[String; 2]>;
+pub type TopicTypes = ProcessLocal<[String; 2]>;
 
-pub static HEARTBEAT: TopicTypes = LazyLock::new(|| {
+pub static HEARTBEAT: TopicTypes = ProcessLocal::new(|| {
     let key = record("io.debezium.connector.common.ServerNameKey", &[("serverName", STRING)]);
     [key, record("io.debezium.connector.common.Heartbeat", &[("ts_ms", INT64)])]
 });
 
-pub static TRANSACTION: TopicTypes = LazyLock::new(|| {
+pub static TRANSACTION: TopicTypes = ProcessLocal::new(|| {
     let collections = array(&record("event.collection", &[("data_collection", STRING), ("event_count", INT64)]));
     let fields = [
         ("status", STRING),
@@ -109,7 +108,7 @@ pub static TRANSACTION: TopicTypes = LazyLock::new(|| {
     [key, record("io.debezium.connector.common.TransactionMetadataValue", &fields)]
 });
 
-pub static SCHEMA_CHANGE: TopicTypes = LazyLock::new(|| {
+pub static SCHEMA_CHANGE: TopicTypes = ProcessLocal::new(|| {
     let column = [
         ("name", STRING),
         ("typeName", STRING),

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use maniac_disk::Disk;
+use maniac_disk::os::{ProcessLocal, ProcessSetting};
 use maniac_store::ORIGIN;
 use parking_lot::Mutex;
 
@@ -20,7 +21,9 @@ type Buckets = BTreeMap<(String, String), Arc<Bucket>>;
 
 /// The open buckets, by URL and public options. This lets a restored store keep using the
 /// credentials that were passed to the restore, which `ORIGIN` does not store.
-static BUCKETS: LazyLock<Mutex<Buckets>> = LazyLock::new(Mutex::default);
+static BUCKETS: ProcessLocal<Mutex<Buckets>> = ProcessLocal::new(Mutex::default);
+/// The options of restores, with which a forked child opens connections of its own.
+static GIVEN_OPTIONS: ProcessSetting<BTreeMap<(String, String), String>> = ProcessSetting::unset();
 
 fn key(bucket: &Bucket) -> (String, String) {
     (bucket.url().to_owned(), bucket.public_options().to_owned())
@@ -28,6 +31,7 @@ fn key(bucket: &Bucket) -> (String, String) {
 
 pub fn remember(bucket: &Arc<Bucket>) {
     BUCKETS.lock().insert(key(bucket), bucket.clone());
+    GIVEN_OPTIONS.update(|given| drop(given.insert(key(bucket), bucket.given_options().to_owned())));
 }
 
 /// The contents of `ORIGIN`.
@@ -74,11 +78,13 @@ fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<Origin>, Remote
         text => text.map_err(failed(path, "read"))?,
     };
     let line = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap_or("");
-    let cached = BUCKETS.lock().get(&(line("url").to_owned(), line("options").to_owned())).cloned();
+    let wanted = (line("url").to_owned(), line("options").to_owned());
+    let cached = BUCKETS.lock().get(&wanted).cloned();
     let bucket = match cached {
         Some(cached) => cached,
         None => {
-            let bucket = Arc::new(Bucket::open_on(disk.clone(), line("url"), line("options"))?);
+            let options = GIVEN_OPTIONS.get().remove(&wanted).unwrap_or(wanted.1);
+            let bucket = Arc::new(Bucket::open_on(disk.clone(), line("url"), &options)?);
             BUCKETS.lock().entry(key(&bucket)).or_insert(bucket).clone()
         }
     };

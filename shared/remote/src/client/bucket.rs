@@ -142,6 +142,11 @@ impl Bucket {
         Err(RemoteError::BadOptions { url: self.url.clone(), reason })
     }
 
+    /// Returns the options as they were given, with their secrets.
+    pub(crate) fn given_options(&self) -> &str {
+        &self.location.client.options
+    }
+
     /// Returns the options as JSON, without secrets.
     pub fn public_options(&self) -> &str {
         &self.location.public_options

@@ -65,7 +65,7 @@ pub struct RemoteLocation {
 pub struct Client {
     storage: Mutex<Arc<dyn ObjectStore>>,
     url: String,
-    options: String,
+    pub options: String,
 }
 
 impl RemoteLocation {

@@ -1,12 +1,11 @@
 //! Runs asynchronous storage requests for the hosts' blocking calls.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use maniac_disk::Disk;
-use maniac_disk::os::{Os, ignore_broken_pipes};
+use maniac_disk::os::{ProcessLocal, ignore_broken_pipes};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 
@@ -15,13 +14,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of threads that run requests and write downloads to disk.
 const THREADS: usize = 4;
 
-/// The lazily started runtime. A forked child inherits no threads, so it starts its own.
-struct ProcessRuntime {
-    forks: u64,
-    runtime: Arc<Runtime>,
-}
-
-static RUNTIME: LazyLock<Mutex<Option<ProcessRuntime>>> = LazyLock::new(Mutex::default);
+/// The lazily started runtime.
+static RUNTIME: ProcessLocal<Mutex<Option<Arc<Runtime>>>> = ProcessLocal::new(Mutex::default);
 
 /// Selects `ring` for TLS. This must be called before the first client is built.
 pub fn install_tls_provider() {
@@ -52,16 +46,10 @@ pub fn new_runtime(name: &str, thread_count: usize) -> std::io::Result<Runtime> 
 
 fn runtime() -> std::io::Result<Arc<Runtime>> {
     let mut running = RUNTIME.lock();
-    let forks = Os.forks();
-    if let Some(threads) = running.as_ref().filter(|threads| threads.forks == forks) {
-        return Ok(threads.runtime.clone());
+    if let Some(runtime) = &*running {
+        return Ok(runtime.clone());
     }
-    let begun = Arc::new(new_runtime("maniac-remote", THREADS)?);
-    if let Some(parents) = running.replace(ProcessRuntime { forks, runtime: begun.clone() }) {
-        // Dropping the parent's runtime would wait for threads that this process does not have.
-        std::mem::forget(parents);
-    }
-    Ok(begun)
+    Ok(running.insert(Arc::new(new_runtime("maniac-remote", THREADS)?)).clone())
 }
 
 /// Blocks on a future, which is safe even on a thread of the host's own runtime. If the wait is

@@ -10,10 +10,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use maniac_base::{Kind, SourceName, Version, checksum};
+use maniac_disk::os::ProcessLocal;
 use maniac_disk::threads;
 use maniac_disk::{Disk, Locks, Open};
 use maniac_log::{LogError, Segment};
@@ -40,7 +41,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 const CHECKPOINTS: usize = 2;
 
 /// The buckets that this process follows, by their URLs.
-static FOLLOWED: LazyLock<Mutex<BTreeMap<String, Weak<Store>>>> = LazyLock::new(Mutex::default);
+static FOLLOWED: ProcessLocal<Mutex<BTreeMap<String, Weak<Store>>>> = ProcessLocal::new(Mutex::default);
 
 /// Opens a read-only replica of a bucket in the local cache, and keeps it up to date while it is
 /// open. If the bucket is unreachable, an existing replica is opened as it is.
@@ -60,7 +61,7 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     FOLLOWED.lock().retain(|_, store| store.strong_count() > 0);
     let followed = || {
         let state = FOLLOWED.lock().get(location).and_then(Weak::upgrade);
-        state.filter(|store| store.is_in_place() && store.check_process().is_ok())
+        state.filter(|store| store.is_in_place())
     };
     let open = || Bucket::open(url, r#"{"fetch": "on_demand"}"#);
     let (path, bucket) = match followed() {

@@ -8,13 +8,14 @@
 use std::cell::Cell;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, LazyLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use maniac_base::{Kind, Version};
-use maniac_disk::{Disk, threads};
+use maniac_disk::os::ProcessLocal;
+use maniac_disk::{Condvar, Disk, threads};
 use maniac_store::{LogPosition, Remote, RemoteSetting, Retention, Store, Task, TaskLock, UploadProgress};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 use crate::cache::fetch_in_background;
 use crate::client::bucket::{Bucket, ShouldContinue};
@@ -67,7 +68,7 @@ struct Upload {
 }
 
 /// The uploads of this process. Removing an entry stops its thread.
-static RUNNING: LazyLock<Mutex<Vec<Arc<Upload>>>> = LazyLock::new(Mutex::default);
+static RUNNING: ProcessLocal<Mutex<Vec<Arc<Upload>>>> = ProcessLocal::new(Mutex::default);
 
 fn running(store: &Arc<Store>) -> Option<Arc<Upload>> {
     let mut running = RUNNING.lock();
@@ -196,7 +197,7 @@ fn start_thread(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces
         confirmed: Mutex::new(store.upload_state().progress().map_or(Version(0), |shipped| shipped.version)),
         seen: AtomicU64::new(0),
         urgent: Mutex::new(false),
-        wakeup: Condvar::new(),
+        wakeup: Condvar::default(),
     });
     let before = {
         let mut running = RUNNING.lock();

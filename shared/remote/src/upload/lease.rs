@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_disk::Locks;
-use maniac_disk::os::host_id;
+use maniac_disk::os::{ProcessLocal, host_id};
 use maniac_store::Store;
 use parking_lot::Mutex;
 
@@ -33,7 +33,7 @@ const SERVER_TICK_MS: i64 = 1000;
 const WAITING: &str = "waiting for the lease";
 
 /// The leases that this process holds or waits for.
-static LEASES: Mutex<Vec<Arc<Lease>>> = Mutex::new(Vec::new());
+static LEASES: ProcessLocal<Mutex<Vec<Arc<Lease>>>> = ProcessLocal::new(Mutex::default);
 
 /// The relation of this process to a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]

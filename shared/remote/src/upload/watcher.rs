@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_disk::os::Os;
+use maniac_disk::os::{Os, ProcessLocal};
 use maniac_disk::{Disk, threads};
 use parking_lot::Mutex;
 
@@ -25,25 +25,23 @@ pub trait Watched: Send + Sync {
     fn run(self: Arc<Self>);
 }
 
+#[derive(Default)]
 struct Parked {
     tasks: VecDeque<Arc<dyn Watched>>,
-    /// The fork count of the process that runs the watcher, while it runs.
-    watcher: Option<u64>,
+    has_watcher: bool,
 }
 
-static PARKED: Mutex<Parked> = Mutex::new(Parked { tasks: VecDeque::new(), watcher: None });
+static PARKED: ProcessLocal<Mutex<Parked>> = ProcessLocal::new(Mutex::default);
 
 /// Hands a task to the watcher. Returns false if the watcher cannot be started, in which case the
 /// task must keep its thread.
 pub fn park(task: Arc<dyn Watched>) -> bool {
     let mut parked = PARKED.lock();
-    if parked.watcher != Some(Os.forks()) {
-        // A forked child must neither run nor close the tasks of its parent.
-        std::mem::forget(std::mem::take(&mut parked.tasks));
+    if !parked.has_watcher {
         if Os.spawn("maniac-watch", Box::new(threads::restarting(watch))).is_err() {
             return false;
         }
-        parked.watcher = Some(Os.forks());
+        parked.has_watcher = true;
     }
     parked.tasks.push_back(task);
     true
@@ -66,7 +64,7 @@ fn watch() {
         let mut parked = PARKED.lock();
         let tasks = parked.tasks.clone();
         if tasks.is_empty() {
-            parked.watcher = None;
+            parked.has_watcher = false;
             return;
         }
         parked.tasks.rotate_left(FULL_CHECKS.min(tasks.len()));

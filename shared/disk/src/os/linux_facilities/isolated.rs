@@ -12,6 +12,7 @@ use std::sync::mpsc;
 
 use parking_lot::Mutex;
 
+use crate::os::ProcessLocal;
 use crate::os::fork::forks;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -27,9 +28,9 @@ struct Table {
 impl Table {
     /// Returns `None` if the kernel refuses a separate table, as it does before Linux 5.9.
     fn get() -> Option<Table> {
-        static TABLE: Mutex<Option<Table>> = Mutex::new(None);
+        static TABLE: ProcessLocal<Mutex<Option<Table>>> = ProcessLocal::new(Mutex::default);
         let mut table = TABLE.lock();
-        if table.as_ref().is_none_or(|table| table.forks != forks()) {
+        if table.is_none() {
             *table = Table::start();
         }
         table.clone()

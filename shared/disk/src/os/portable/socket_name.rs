@@ -14,6 +14,7 @@ use rustix::process::geteuid;
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::Locks;
+use crate::os::ProcessLocal;
 use crate::os::fork::forks;
 use crate::os::lock::LockFile;
 
@@ -37,7 +38,7 @@ impl SocketName {
         if claim.is_held_elsewhere(number..number + 1)? {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        static SWEEP: Once = Once::new();
+        static SWEEP: ProcessLocal<Once> = ProcessLocal::new(Once::new);
         SWEEP.call_once(|| remove_stale(&directory, &claim));
         claim.share(number)?;
         let path = directory.join(number.to_string());
