@@ -12,6 +12,7 @@ use rusqlite::ffi;
 
 use super::database::Pragma;
 use super::journal::Journal;
+use super::journal_names::JournalName;
 use super::waiting;
 use crate::errors::{VfsError, VfsResult, catch_panic, print};
 use crate::last_error::{ErrorSlot, report};
@@ -35,6 +36,8 @@ pub struct FileHandle {
     pub was_busy: bool,
     /// The fork count of the process that opened the file.
     pub forks: u64,
+    /// Set for a database.
+    pub journal_name: Option<JournalName>,
 }
 
 /// Returns true in a forked child of the process that opened the file. The child must neither use
@@ -140,6 +143,8 @@ unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
         return ffi::SQLITE_OK;
     }
     contain(ErrorSlot::of_thread, || {
+        // SAFETY: `file` was initialized by `open`.
+        unsafe { (*file.cast::<FileHandle>()).journal_name = None };
         // SAFETY: `open` leaked the box into the handle, and SQLite closes a file once.
         let file = unsafe { Box::from_raw((*file.cast::<FileHandle>()).file) };
         if let OpenFile::Database(session) = *file {

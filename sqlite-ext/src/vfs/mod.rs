@@ -17,6 +17,7 @@
 mod database;
 mod file;
 mod journal;
+mod journal_names;
 mod names;
 mod open;
 mod parent;

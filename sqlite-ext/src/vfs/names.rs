@@ -15,7 +15,7 @@ use crate::last_error::ErrorSlot;
 ///
 /// # Safety
 /// `vfs` is ours, and `name` is a C string.
-unsafe fn is_journal(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) -> bool {
+pub unsafe fn is_journal(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) -> bool {
     // SAFETY: guaranteed by the caller.
     let (name, all) = unsafe { (CStr::from_ptr(name).to_bytes(), !forwards_plain_files(vfs)) };
     let database = name.strip_suffix(b"-journal").or_else(|| name.strip_suffix(b"-wal"));

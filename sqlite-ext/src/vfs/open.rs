@@ -9,8 +9,10 @@ use maniac_sqlite_host::DraftFile;
 use rusqlite::ffi;
 
 use super::database::PROCESS;
-use super::file::{FileHandle, METHODS, OpenFile, contain, session_of};
+use super::file::{FileHandle, METHODS, OpenFile, contain};
 use super::journal::Journal;
+use super::journal_names::{JournalName, database_of};
+use super::names::is_journal;
 use super::parent::{forwards_plain_files, parent};
 use super::private_cache;
 use super::uri::{self, PlainName, Request};
@@ -26,17 +28,25 @@ const NAMED: c_int = ffi::SQLITE_OPEN_MAIN_DB | ffi::SQLITE_OPEN_MAIN_JOURNAL;
 /// # Safety
 /// The arguments are those of `xOpen`.
 unsafe fn belongs_to_parent(vfs: *mut ffi::sqlite3_vfs, name: *const c_char, flags: c_int) -> bool {
-    // SAFETY: guaranteed by the caller. `sqlite3_database_file_object` accepts the journal and WAL
-    // names passed to `xOpen`.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         if !forwards_plain_files(vfs) {
             false
         } else if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
             !uri::names_a_store(CStr::from_ptr(name).to_bytes())
         } else {
-            session_of(ffi::sqlite3_database_file_object(name)).is_none()
+            database_of(name).is_none() && !is_journal(vfs, name)
         }
     }
+}
+
+/// Prints and returns the error for a journal whose database is unknown. A VFS on top of ours is
+/// refused, because it might withhold the file controls that commit.
+fn unknown_journal() -> VfsError {
+    let message = "cannot write to a store through another VFS, or with a connection from before a fork";
+    let error = VfsError::input(message).on_opening();
+    print(&error.labelled());
+    error
 }
 
 pub unsafe extern "C" fn open(
@@ -46,8 +56,8 @@ pub unsafe extern "C" fn open(
     flags: c_int,
     out_flags: *mut c_int,
 ) -> c_int {
-    // SAFETY: the arguments are SQLite's: `file` has szOsFile bytes, `name` is null or a name with
-    // its URI parameters.
+    // SAFETY: the arguments are SQLite's: `file` has szOsFile bytes, and `name` is null or a C
+    // string, which has URI parameters if `flags` says so.
     unsafe {
         (*file).pMethods = std::ptr::null();
         // SQLite creates a super-journal only to commit. Crash recovery opens an existing one.
@@ -87,16 +97,19 @@ pub unsafe extern "C" fn open(
                 let plain = forwards_plain_files(vfs).then(|| PlainName::parse(whole)).flatten();
                 let path = plain.as_ref().map_or(whole, |plain| &plain.path);
                 let path = PathBuf::from(path_from_bytes(private_cache::opened(path)));
+                // SQLite's functions for parameters read before and after the name. As in its own
+                // VFS, they get null without this flag, because a host may pass a bare string.
+                let uri = if flags & ffi::SQLITE_OPEN_URI != 0 { name } else { std::ptr::null() };
                 let parameter = |key: &str| {
                     if let Some(value) = plain.as_ref().and_then(|plain| plain.parameter(key)) {
                         return Some(value);
                     }
                     let key = CString::new(key).expect("a key without a zero");
-                    let value = ffi::sqlite3_uri_parameter(name, key.as_ptr());
+                    let value = ffi::sqlite3_uri_parameter(uri, key.as_ptr());
                     (!value.is_null()).then(|| CStr::from_ptr(value).to_string_lossy().into_owned())
                 };
                 let keys: Vec<String> = (0..)
-                    .map(|n| ffi::sqlite3_uri_key(name, n))
+                    .map(|n| ffi::sqlite3_uri_key(uri, n))
                     .take_while(|key| !key.is_null())
                     .map(|key| CStr::from_ptr(key).to_string_lossy().into_owned())
                     .chain(plain.iter().flat_map(PlainName::parameters).map(|(key, _)| key))
@@ -108,15 +121,13 @@ pub unsafe extern "C" fn open(
                 }
                 OpenFile::Database(Box::new(session?))
             } else {
-                let file = ffi::sqlite3_database_file_object(name);
-                let database = (!file.is_null() && (*file).pMethods == &raw const METHODS)
-                    .then(|| &*(*file.cast::<FileHandle>()).file);
-                let (store, journalled) = match database {
-                    Some(OpenFile::Database(session)) => {
+                let file = database_of(name).ok_or_else(unknown_journal)?;
+                let (store, journalled) = match &*(*file.cast::<FileHandle>()).file {
+                    OpenFile::Database(session) => {
                         (session.database.store().clone(), session.database.connection.journalled())
                     }
-                    Some(OpenFile::Draft(draft)) => (draft.pages().base().store().clone(), Default::default()),
-                    _ => return Err(VfsError::input("a journal without its database").on_opening()),
+                    OpenFile::Draft(draft) => (draft.pages().base().store().clone(), Default::default()),
+                    OpenFile::Journal(_) => return Err(unknown_journal()),
                 };
                 connection = (*file.cast::<FileHandle>()).connection;
                 OpenFile::Journal(Journal::new(store.path().to_owned(), store.is_encrypted(), journalled))
@@ -131,6 +142,9 @@ pub unsafe extern "C" fn open(
             (*file.cast::<FileHandle>()).connection = connection;
             (*file.cast::<FileHandle>()).was_busy = false;
             (*file.cast::<FileHandle>()).forks = Os.forks();
+            let journal_name =
+                (flags & ffi::SQLITE_OPEN_MAIN_DB != 0).then(|| JournalName::register(name, file, flags));
+            (&raw mut (*file.cast::<FileHandle>()).journal_name).write(journal_name);
             Ok(ffi::SQLITE_OK)
         });
         if code == ffi::SQLITE_OK {
