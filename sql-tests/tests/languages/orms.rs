@@ -72,6 +72,12 @@ branches: 0 400
 }
 
 #[test]
+fn django_needs_a_name_except_for_tests() {
+    let printed = run(tempfile::tempdir().unwrap().path(), "django_without_name.py", &[]);
+    assert_eq!(printed, "test_default.maniac own.maniac\nTrue\nTrue\n");
+}
+
+#[test]
 fn django_migrates_online() {
     run(tempfile::tempdir().unwrap().path(), "online_django.py", &[]);
 }

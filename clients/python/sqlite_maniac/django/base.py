@@ -20,9 +20,12 @@ import sqlite_maniac
 from sqlite_maniac.django._time_zones import transitions
 
 _STORE_OPTIONS = ("branch", "at", "keyfile", "mode", "maniac_read")
+_NEEDS_PATH = "NAME must be the path of a store, such as BASE_DIR / 'db.maniac'."
 
 
 def _uri(settings: dict[str, Any]) -> str:
+    if not settings["NAME"]:
+        raise ImproperlyConfigured(_NEEDS_PATH)
     options = {name: value for name, value in settings["OPTIONS"].items() if name in _STORE_OPTIONS}
     # In a cluster, the next request of a session may reach another node. A bucket has its own default.
     level = options.pop("maniac_read", None if "://" in os.fspath(settings["NAME"]) else "linearizable")
@@ -34,7 +37,7 @@ class DatabaseCreation(creation.DatabaseCreation):
 
     def _get_test_db_name(self) -> str:
         settings = self.connection.settings_dict
-        directory, name = os.path.split(os.path.normpath(settings["NAME"]))
+        directory, name = os.path.split(os.path.normpath(settings["NAME"] or f"{self.connection.alias}.maniac"))
         return os.fspath(settings["TEST"]["NAME"] or os.path.join(directory, f"test_{name}"))
 
     def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> str:
@@ -89,7 +92,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def get_connection_params(self) -> dict[str, Any]:
         parameters = super().get_connection_params()
         if self.is_in_memory_db() or str(parameters["database"]).startswith("file:"):
-            raise ImproperlyConfigured("NAME must be the path of a store, such as BASE_DIR / 'db.maniac'.")
+            raise ImproperlyConfigured(_NEEDS_PATH)
         # A transaction that reads before it writes could otherwise fail despite the busy timeout.
         self.transaction_mode = getattr(self, "transaction_mode", None) or "IMMEDIATE"
         parameters = {name: value for name, value in parameters.items() if name not in _STORE_OPTIONS}
