@@ -29,7 +29,7 @@ OTHER_DUCKDB_VERSIONS="1.4.4 1.5.6 2.0.1"
 
 case ${1:-} in
 build) level=1 ;;
-demo | check | dist | manual | trino | spark | consumers) level=2 ;;
+demo | check | dist | manual | trino | spark | consumers | suites) level=2 ;;
 slt | test-arm | test-musl) level=3 ;;
 test | test-macos) level=4 ;;
 test-hosts | test-dist | soak | bench | wagtail | programs | fuse) level=5 ;;
@@ -123,6 +123,13 @@ install_mdbook() {
 install_dist() { pip -r tools/requirements-dist.txt; }
 install_dbt() { pip_host dbt -r tools/requirements-dbt.txt; }
 install_pytest() { pip_host pytest -r tools/requirements-pytest.txt; }
+
+install_suites() {
+    grep -v ^Django tools/requirements-suites.txt | pip_host suites -r /dev/stdin
+    .venv/bin/python -m pip download -q --disable-pip-version-check --no-deps --no-build-isolation \
+        --no-binary Django -c tools/requirements-suites.txt -d .venv/hosts/suites Django
+    tar -xzf .venv/hosts/suites/django-*.tar.gz -C .venv/hosts/suites
+}
 
 install_test() {
     pip -r tools/requirements-test.txt
@@ -291,6 +298,7 @@ if [ "$1" = consumers ]; then
 fi
 case $1 in wagtail) component wagtail "Wagtail, a Django application with many migrations" ;; esac
 case $1 in programs) component programs "Trac, Isso, Optuna and Roundup, whose mistakes are undone" ;; esac
+case $1 in suites) component suites "the test suites of APSW and Django" ;; esac
 case $1 in fuse) package bindfs command -v bindfs ;; esac
 case $1 in check) component ruff "ruff $RUFF_VERSION" ;; esac
 case $1 in dist | test-dist | test-macos) component dist "Zig and cargo-zigbuild" ;; esac
