@@ -1,7 +1,7 @@
 //! A condition variable whose waiters leave nothing behind in a forked child.
 //!
 //! That of `parking_lot` links each waiter's thread-local memory into a process-wide table. A child
-//! inherits the table, and reuses that memory for its own threads, which corrupts the table's lists.
+//! inherits the table, and reuses that memory for its own threads, which corrupts the table.
 
 use std::sync::{self, PoisonError};
 use std::time::Duration;

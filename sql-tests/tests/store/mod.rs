@@ -3,6 +3,8 @@
 mod ageing;
 mod failed_commits;
 mod file_controls;
+mod foreign_names;
+mod forks;
 mod incremental_blobs;
 mod interrupts;
 mod kill_nine;

@@ -40,7 +40,7 @@ impl Drop for JournalName {
     }
 }
 
-/// Returns the journal's database file, if SQLite opened it in this process and directly in our VFS.
+/// Returns the journal's database file, if this process opened it directly in our VFS.
 ///
 /// # Safety
 /// `journal` was passed to the running `xOpen`.
