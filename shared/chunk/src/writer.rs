@@ -144,6 +144,22 @@ impl Writer {
         changed: &[PageNo],
         read: &mut dyn FnMut(PageNo) -> Result<Cow<'p, [u8]>, E>,
     ) -> Result<Root, E> {
+        self.update_sharing(root, &[], pages, changed, read)
+    }
+
+    /// Like [`Writer::update`], but does not store a page again that one of the `similar` trees has
+    /// under the same number.
+    ///
+    /// # Errors
+    /// As for [`Writer::update`].
+    pub fn update_sharing<'p, E: From<ChunkError>>(
+        &mut self,
+        root: &Root,
+        similar: &[Root],
+        pages: u32,
+        changed: &[PageNo],
+        read: &mut dyn FnMut(PageNo) -> Result<Cow<'p, [u8]>, E>,
+    ) -> Result<Root, E> {
         let mut chunks: BTreeMap<u32, PackAddress> = BTreeMap::new();
         for changed in changed.chunk_by(|a, b| (a.0 - 1) / CHUNK == (b.0 - 1) / CHUNK) {
             let no = (changed[0].0 - 1) / CHUNK;
@@ -154,7 +170,10 @@ impl Writer {
             let bytes = within.iter().map(|page| read(*page)).collect::<Result<Vec<_>, E>>()?;
             let old = root.chunk(self, no)?;
             let slots = within.iter().map(|page| (page.0 - 1) % CHUNK);
-            chunks.insert(no, self.changed_chunk(old, slots.zip(&bytes))?);
+            // Sharing is optional, so an unreadable tree is skipped.
+            let others = similar.iter().filter(|other| *other != root).filter_map(|other| other.chunk(self, no).ok());
+            let others = Vec::from_iter(others.filter(|other| *other != old));
+            chunks.insert(no, self.changed_chunk(old, &others, slots.zip(&bytes))?);
         }
         Ok(self.replace_chunks(root, pages, chunks)?)
     }
@@ -205,6 +224,7 @@ impl Writer {
     fn changed_chunk<'p>(
         &mut self,
         old: PackAddress,
+        similar: &[PackAddress],
         pages: impl Iterator<Item = (u32, &'p Cow<'p, [u8]>)>,
     ) -> Result<PackAddress, ChunkError> {
         let mut slots = self.slots(old)?;
@@ -227,8 +247,11 @@ impl Writer {
         if let Some(address) = self.same_chunk(&slots, sums, &changed)? {
             return Ok(address);
         }
+        let similar = Vec::from_iter(similar.iter().filter_map(|chunk| self.slots(*chunk).ok()));
         for (n, page, checksum) in changed {
-            slots[n] = Some(self.append_page(page, checksum)?);
+            let mut candidates = similar.iter().filter_map(|slots| slots[n]).filter(|slot| slot.checksum == checksum);
+            let shared = candidates.find(|slot| self.slot_page(slot).is_ok_and(|found| found == *page));
+            slots[n] = Some(shared.map_or_else(|| self.append_page(page, checksum), Ok)?);
         }
         self.append_chunk(&slots, old)
     }

@@ -21,6 +21,8 @@ use crate::retention::Retention;
 use crate::time_search::TimeSearch;
 use crate::version_ref::{VersionRef, time_text};
 
+/// An error message names at most this many branches.
+const MAX_LISTED_BRANCHES: usize = 50;
 const CACHED_EPOCHS: NonZeroUsize = NonZeroUsize::new(8).expect("not zero");
 
 /// The in-memory view of a log: the current epoch, and a cache of earlier ones.
@@ -382,7 +384,7 @@ impl EpochSet {
             };
             let branches = Manifest::read(&self.log, oldest)?.branches;
             let visible = line.iter().find_map(|(branch, limit)| {
-                let then = branches.get(branch.0 as usize).filter(|then| !then.dropped)?;
+                let then = branches.get(branch).filter(|then| !then.dropped)?;
                 Some(then.head.min(*limit))
             });
             Ok(visible.filter(|visible| *visible <= at && at < oldest).map(|_| oldest))
@@ -432,12 +434,27 @@ impl EpochSet {
     pub fn known_branch<'a>(&self, index: &'a Index, id: BranchId) -> Result<&'a BranchState, StoreError> {
         index.branch(id).ok_or_else(|| match index.branch_or_dropped(id) {
             Some(state) => StoreError::BranchDropped { path: self.log.path().to_owned(), name: state.name.clone() },
+            None if index.is_forgotten(id) => {
+                StoreError::BranchDropped { path: self.log.path().to_owned(), name: format!("#{id}") }
+            }
             None => self.no_such_branch(index, &format!("#{id}")),
         })
     }
 
+    /// Fails with `HistoryPruned` for a version of a forgotten branch.
+    pub fn check_remembered(&self, index: &Index, (branch, at): (BranchId, Version)) -> Result<(), StoreError> {
+        if !index.is_forgotten(branch) {
+            return Ok(());
+        }
+        let (path, asked) = (self.log.path().to_owned(), format!("version {at} of a dropped branch"));
+        let since = time_text(index.checkpoint_ms().unwrap_or_default());
+        Err(StoreError::HistoryPruned { path, asked, oldest: index.start(), since })
+    }
+
     pub fn no_such_branch(&self, index: &Index, name: &str) -> StoreError {
-        let known: Vec<&str> = index.branches().map(|(_, state)| state.name.as_str()).collect();
+        let mut names = index.branches().map(|(_, state)| state.name.as_str());
+        let mut known = Vec::from_iter(names.by_ref().take(MAX_LISTED_BRANCHES));
+        known.extend(names.next().map(|_| "and more"));
         StoreError::NoSuchBranch { path: self.log.path().to_owned(), name: name.to_owned(), known: known.join(", ") }
     }
 

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use maniac_base::{BranchId, Kind, PageSource, Version};
+use maniac_base::{Kind, PageSource, Version};
 use maniac_chunk::Root;
 use maniac_crypto::{DataKeys, KeyChoice};
 use maniac_disk::Disk;
@@ -173,8 +173,8 @@ impl<'a> Fsck<'a> {
                     }
                     read => read?,
                 }
-                let heads = (0..).map(BranchId).zip(&manifest.branches).filter(|(_, branch)| !branch.dropped);
-                let heads = heads.map(|(id, branch)| (id, version, branch.head, &branch.root));
+                let heads = manifest.branches.iter().filter(|(_, branch)| !branch.dropped);
+                let heads = heads.map(|(id, branch)| (*id, version, branch.head, &branch.root));
                 // Compare only the pinned versions that are in this epoch.
                 let pins = manifest.pins.iter().filter(|pin| pin.at > epoch.index.read().start());
                 let pins = pins.map(|pin| (pin.branch, pin.at, pin.version, &pin.root));
@@ -185,7 +185,7 @@ impl<'a> Fsck<'a> {
                         snapshot => snapshot?,
                     };
                     if let Some(reason) = self.compare(&snapshot, &manifest, visible, root)? {
-                        let name = &manifest.branches[id.0 as usize].name;
+                        let name = &manifest.branches[&id].name;
                         let reason = format!("branch \"{name}\" at version {at} does not match the log: {reason}");
                         issues.push(FsckIssue { file: catalog::file_of(version), offset: None, reason });
                     }
@@ -322,7 +322,7 @@ impl FileCheck<'_> {
                 self.issues.push(FsckIssue::new(path, error.into(), &format!(": {pages} of {of}")));
             });
         };
-        for branch in &manifest.branches {
+        for branch in manifest.branches.values() {
             check(&branch.root, format!("branch \"{}\" at version {version}", branch.name));
         }
         manifest
@@ -330,7 +330,7 @@ impl FileCheck<'_> {
             .iter()
             .for_each(|root| check(root, format!("the large transaction after version {version}")));
         for pin in &manifest.pins {
-            let of = &manifest.branches[pin.branch.0 as usize].name;
+            let of = &manifest.branches[&pin.branch].name;
             check(&pin.root, format!("branch \"{of}\" at version {}", pin.at));
         }
         packs.release();

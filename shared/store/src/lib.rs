@@ -97,7 +97,7 @@ pub use maniac_log::{Durability, EntryKind, FORMAT, HeadFingerprint, Header, Log
 pub use open::OpenOptions;
 pub use permissions::Permissions;
 pub use rebuild::Rebuilder;
-pub use refs::{Branch, RESERVED_PREFIX, Refs};
+pub use refs::{Branch, RESERVED_PREFIX, Refs, STAGING_BRANCH};
 pub use replication::install::{CheckpointImage, IncomingCheckpoint};
 pub use replication::partial::{ORIGIN, PartialDiskOpener};
 pub use replication::source::{CHECKPOINT_UPLOAD_BYTES, CheckpointFiles, LogPiece, LogPosition, ReplicationSource};

@@ -28,6 +28,8 @@ use crate::version_ref::{VersionRef, check_name, time_text};
 
 /// Starts the names of the branches and tags that migrations and clones keep for themselves.
 pub const RESERVED_PREFIX: &str = "maniac/";
+/// The internal branch that a clone creates and drops again, to edit pages before it takes them.
+pub const STAGING_BRANCH: &str = "maniac/staging";
 
 /// The description of a branch at the time of the call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +88,7 @@ impl<'a> Refs<'a> {
     /// # Errors
     /// `NoSuchBranch` if there is none.
     pub fn branch(&self, name: &str) -> Result<Branch, StoreError> {
-        let mut found = self.describe(|index| Ok(vec![self.find_branch(index, name)?.0]))?;
+        let mut found = self.describe(|index| Ok(vec![self.find_branch(index, name)?]))?;
         Ok(found.remove(0))
     }
 
@@ -417,8 +419,8 @@ impl<'a> Refs<'a> {
         }
     }
 
-    fn find_branch<'e>(&self, index: &'e Index, name: &str) -> Result<(BranchId, &'e BranchState), StoreError> {
-        index.branches().find(|(_, state)| state.name == name).ok_or_else(|| self.epochs.no_such_branch(index, name))
+    fn find_branch(&self, index: &Index, name: &str) -> Result<BranchId, StoreError> {
+        index.branch_named(name).ok_or_else(|| self.epochs.no_such_branch(index, name))
     }
 
     fn no_such_tag(&self, index: &Index, name: &str) -> StoreError {

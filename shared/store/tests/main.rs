@@ -10,6 +10,7 @@ mod encryption;
 mod formats;
 mod interrupted;
 mod maintenance;
+mod rebase;
 mod recovery;
 mod rekey;
 mod simulation;

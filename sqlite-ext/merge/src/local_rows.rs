@@ -16,7 +16,7 @@ use maniac_history::settings::Settings;
 use maniac_sqlite_format::{Table, quote_identifier};
 use maniac_sqlite_host::private_connection::{to_branch, to_snapshot};
 use maniac_sqlite_host::{Branch, is_refusal};
-use maniac_store::{Durability, Snapshot, StoreError, Transaction, VersionRef};
+use maniac_store::{Durability, STAGING_BRANCH, Snapshot, StoreError, Transaction, VersionRef};
 use maniac_sync::{Divergence, Tracking};
 use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
@@ -27,7 +27,6 @@ use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
-const STAGING_BRANCH: &str = "maniac/staging";
 /// The offset of the first trunk page of the freelist in SQLite's header.
 const FIRST_TRUNK: usize = 32;
 /// SQLite's tables that hold values of other tables, each with the column that names the table.

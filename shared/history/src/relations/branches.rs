@@ -28,7 +28,7 @@ pub const BRANCHES: Relation = Relation {
 /// `Store` if the log cannot be read.
 pub fn branches(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     let branches = store.refs().all_branches()?;
-    let name_of = |id| branches.iter().find(|branch| branch.id == id).map(|branch| branch.name.clone());
+    let name_of = |id| branches.binary_search_by_key(&id, |branch| branch.id).ok().map(|n| branches[n].name.clone());
     let row = |branch: &maniac_store::Branch| {
         Ok(vec![
             Field::text(&branch.name),

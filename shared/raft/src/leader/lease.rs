@@ -45,7 +45,10 @@ impl Queue {
 
 impl Leases {
     fn queue(&self, branch: BranchId) -> Queue {
-        self.0.lock().entry(branch).or_default().clone()
+        let mut queues = self.0.lock();
+        // Holders and waiters share the lock. Other queues may be those of dropped branches.
+        queues.retain(|id, queue| *id == branch || Arc::strong_count(&queue.lock) > 1);
+        queues.entry(branch).or_default().clone()
     }
 
     /// Returns `None` if the lease is held.

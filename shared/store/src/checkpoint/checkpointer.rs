@@ -7,7 +7,7 @@
 //! A checkpoint takes effect when its manifest is renamed into place. The next checkpoint removes
 //! the files that an interrupted one has left.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use crate::checkpoint::compaction::compact;
 use crate::checkpoint::dictionary::with_dictionary;
 use crate::checkpoint::pack_numbers::{create_directories, next_pack};
 use crate::checkpoint::pruner::{Pruner, Pruning};
+use crate::checkpoint::trees::{StoredTrees, Update, unless_pruned};
 use crate::checkpoint::usage::DiskUsage;
 use crate::compression_scheduler::{Request, compress};
 use crate::epoch::{Epoch, pack_directory};
@@ -26,8 +27,9 @@ use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::followed_file::effective_compression;
 use crate::free_space::maintenance_budget;
-use crate::index::{BranchState, Index};
+use crate::index::{BranchState, Index, Point};
 use crate::lock::{CheckpointLock, reload_keys, with_checkpoint_lock};
+use crate::manifests::catalog;
 use crate::manifests::manifest::{BranchRecord, Manifest, Pin};
 use crate::manifests::repair::restore_catalog;
 use crate::retention::{DAY_MS, Retention, STEPS};
@@ -430,12 +432,20 @@ impl<'a> Checkpointer<'a> {
         let mut draft = self.draft(&epoch, &mut writer)?;
         if let Some(snapshot) = archived {
             let (branch, at) = (snapshot.branch(), snapshot.version());
-            let all = Vec::from_iter((1..=snapshot.page_count()).map(PageNo));
-            let root = write_pages(snapshot, &draft.branches[branch.0 as usize].root, &all, &mut writer)?;
+            let relatives = {
+                let index = epoch.index.read();
+                StoredTrees::new(&index, draft.trees()).relatives(&index, (branch, at))
+            };
+            let update = Update::of_all_pages(snapshot, relatives.iter().map(|tree| tree.root).collect());
+            let root = update.write(snapshot, &mut writer)?;
             draft.pins.push(Pin { branch, at, version: at, root });
         }
-        let bulk_root =
-            bulk.map(|bulk| bulk.write(&draft.branches[bulk.branch.0 as usize].root, &mut writer)).transpose()?;
+        let bulk_root = bulk.map(|bulk| bulk.write(&draft.branches[&bulk.branch].root, &mut writer)).transpose()?;
+        if draft.branches.values().any(|branch| branch.dropped)
+            && let Some(oldest) = self.start_of_history()?
+        {
+            epoch.index.read().forget_expired(&mut draft, &oldest);
+        }
         let bytes = if writer.is_empty() { 0 } else { writer.finish()? };
         let packs = packs.with(packs.numbers().chain((bytes > 0).then_some(number)).collect::<Vec<u32>>());
         let mut manifest = Manifest {
@@ -461,15 +471,28 @@ impl<'a> Checkpointer<'a> {
         Ok(Some(Checkpoint { version, bytes: bytes + copied }))
     }
 
+    /// Returns the checkpoint before which the log has been pruned, if it is readable.
+    fn start_of_history(&self) -> Result<Option<Manifest>, StoreError> {
+        let is_pruned = self.log.start()? > Version(0);
+        let oldest = catalog::list(&**self.log.disk(), self.log.path())?.first().copied();
+        Ok(oldest.filter(|_| is_pruned).and_then(|version| Manifest::read(self.log, version).ok()))
+    }
+
     /// Writes the trees at the end of a private epoch, and returns their manifest without its
     /// packs.
     pub(crate) fn draft(&self, epoch: &Arc<Epoch>, writer: &mut Writer) -> Result<Manifest, StoreError> {
         let (cursor, version) = (*epoch.cursor.lock(), epoch.index.read().last());
-        let roots = self.write_branches(epoch, version, writer)?;
-        let pins = self.write_pins(epoch, version, &roots, writer)?;
+        let pinned: BTreeSet<Point> = {
+            let index = epoch.index.read();
+            index.tags().map(|tag| (tag.branch, tag.version)).chain(index.ancestors()).collect()
+        };
+        let trees = self.write_trees(epoch, &pinned, writer)?;
+        let pins = pinned.iter().filter_map(|point| trees.get(point)).copied().collect();
         let index = epoch.index.read();
-        let branches = (0..).map(BranchId).zip(roots).map(|(id, (head, root))| {
-            at_checkpoint(index.branch_or_dropped(id).expect("branches have numbers in order"), head, root)
+        let branches = index.branches_and_dropped().map(|(id, state)| {
+            let tree = (!state.dropped).then(|| trees[&(id, state.head())]);
+            let (head, root) = tree.map_or((state.head(), Root::EMPTY), |tree| (tree.version, tree.root));
+            (id, at_checkpoint(state, head, root))
         });
         Ok(Manifest {
             version,
@@ -478,6 +501,7 @@ impl<'a> Checkpointer<'a> {
             offset: cursor.offset,
             page_size: index.page_size(),
             branches: branches.collect(),
+            next_branch: index.next_branch(),
             pins,
             bulk_root: None,
             tags: index.tags().cloned().collect(),
@@ -490,83 +514,35 @@ impl<'a> Checkpointer<'a> {
         })
     }
 
-    /// Writes each branch as of `version`, and returns its head and root, indexed by branch id.
-    fn write_branches(
+    /// Returns the trees of all heads and of the `pinned` versions, and writes those that the
+    /// epoch's checkpoint lacks. Omits a version that was pruned before anything referenced it.
+    fn write_trees(
         &self,
         epoch: &Arc<Epoch>,
-        version: Version,
+        pinned: &BTreeSet<Point>,
         writer: &mut Writer,
-    ) -> Result<Vec<(Version, Root)>, StoreError> {
-        let mut roots: Vec<(Version, Root)> = Vec::new();
-        let branches = epoch.index.read().next_branch();
-        for id in (0..branches.0).map(BranchId) {
-            let (dropped, root, parent, head, is_forwarded) = {
-                let index = epoch.index.read();
-                let state = index.branch_or_dropped(id).expect("branches have numbers in order");
-                (state.dropped, state.root(), state.parent, state.head(), state.fast_forward_count() > 0)
-            };
-            if dropped {
-                roots.push((head, Root::EMPTY));
-                continue;
-            }
-            let snapshot = Snapshot::from_epoch(self.store, epoch, id, version)?;
-            let (old, changed) = match (root, parent) {
-                // After a fast-forward, the branch shares the chunks of its source.
-                _ if is_forwarded && let Some(source) = snapshot.checkpoint_root() => (source, snapshot.touched()),
-                (Some(root), _) if is_forwarded => {
-                    let start = epoch.index.read().start();
-                    (root, Snapshot::from_epoch(self.store, epoch, id, start)?.differing_pages(&snapshot)?)
-                }
-                (Some(root), _) => (root, snapshot.touched()),
-                (None, Some(parent)) => {
-                    let beside = Snapshot::from_epoch(self.store, epoch, parent, version)?;
-                    (roots[parent.0 as usize].1, beside.differing_pages(&snapshot)?)
-                }
-                // Read all pages, so that one lost with the start of the log fails instead of
-                // becoming zeroes.
-                (None, None) => (Root::EMPTY, (1..=snapshot.page_count()).map(PageNo).collect()),
-            };
-            let root = write_pages(&snapshot, &old, &changed, writer)?;
-            roots.push((snapshot.version(), root));
+    ) -> Result<BTreeMap<Point, Pin>, StoreError> {
+        let index = epoch.index.read();
+        let heads = BTreeSet::from_iter(index.branches().map(|(id, state)| (id, state.head())));
+        let mut trees = BTreeMap::from_iter(index.checkpoint_trees().map(|tree| ((tree.branch, tree.at), tree)));
+        let (mut stored, mut missing) = (StoredTrees::new(&index, trees.values().copied()), BTreeSet::new());
+        for &(branch, at) in heads.union(pinned).filter(|point| !trees.contains_key(point)) {
+            // The second step is the version whose pages it took, as other branches may have done.
+            let lineage = index.page_lineage(branch, at);
+            let steps = lineage[..index.origin(&lineage).0].iter().take(2);
+            missing.extend(steps.filter(|step| !trees.contains_key(step)).map(|&(branch, at)| (at, branch)));
         }
-        Ok(roots)
-    }
-
-    /// Writes the older versions that must be kept: tagged versions and merge bases.
-    fn write_pins(
-        &self,
-        epoch: &Arc<Epoch>,
-        version: Version,
-        roots: &[(Version, Root)],
-        writer: &mut Writer,
-    ) -> Result<Vec<Pin>, StoreError> {
-        let (wanted, known): (BTreeSet<(BranchId, Version)>, _) = {
-            let index = epoch.index.read();
-            let tags = index.tags().map(|tag| (tag.branch, tag.version));
-            let wanted: BTreeSet<_> = tags.chain(index.ancestors()).collect();
-            let known: Vec<_> = wanted.iter().map(|(branch, at)| index.pin(*branch, *at)).collect();
-            (wanted, known)
-        };
-        let mut pins = Vec::new();
-        for ((branch, at), known) in wanted.into_iter().zip(known) {
-            if let Some((version, root)) = known {
-                pins.push(Pin { branch, at, version, root });
-                continue;
-            }
-            let snapshot = match Snapshot::from_epoch(self.store, epoch, branch, at) {
-                // The version was pruned before anything referenced it.
-                Err(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }) => continue,
-                snapshot => snapshot?,
-            };
-            // Share pages with the head of the same branch, or with `main` if it was dropped.
-            let beside = if epoch.index.read().branch(branch).is_some() { branch } else { BranchId::MAIN };
-            let (newest, (_, old)) =
-                (Snapshot::from_epoch(self.store, epoch, beside, version)?, roots[beside.0 as usize]);
-            let changed = newest.differing_pages(&snapshot)?;
-            let root = write_pages(&snapshot, &old, &changed, writer)?;
-            pins.push(Pin { branch, at, version: snapshot.version(), root });
+        drop(index);
+        for (at, branch) in missing {
+            let snapshot = Snapshot::from_epoch(self.store, epoch, branch, at);
+            let snapshot = if heads.contains(&(branch, at)) { Some(snapshot?) } else { unless_pruned(snapshot)? };
+            let Some(snapshot) = snapshot else { continue };
+            let root = stored.plan(epoch, &snapshot, snapshot.checkpoint_root())?.write(&snapshot, writer)?;
+            let tree = Pin { branch, at, version: snapshot.version(), root };
+            stored.insert(&epoch.index.read(), tree);
+            trees.insert((branch, at), tree);
         }
-        Ok(pins)
+        Ok(trees)
     }
 
     /// Returns true if the entry commits atomically with the next one.
@@ -595,17 +571,6 @@ impl Drop for UnreferencedPacks<'_> {
             }
         }
     }
-}
-
-/// Writes a snapshot as an update of the tree `old`, from which only the `changed` pages differ.
-pub(crate) fn write_pages(
-    snapshot: &Snapshot,
-    old: &Root,
-    changed: &[PageNo],
-    writer: &mut Writer,
-) -> Result<Root, StoreError> {
-    let mut read = |no: PageNo| snapshot.page(no).map_err(|error| snapshot.read_error(&error).into());
-    writer.update::<StoreError>(old, snapshot.page_count(), changed, &mut read)
 }
 
 fn at_checkpoint(state: &BranchState, head: Version, root: Root) -> BranchRecord {

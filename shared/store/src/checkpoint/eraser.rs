@@ -12,19 +12,20 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use maniac_base::{BranchId, PageNo, PageSource, Version};
-use maniac_chunk::{Packs, Root, Writer};
+use maniac_base::{BranchId, Version};
+use maniac_chunk::{Packs, Writer};
 use maniac_disk::replace_whole;
 use maniac_log::{
     ClosedSegment, Defect, EntryKind, HEADER, LockFile, LockName, Log, SegmentInfo, TagNote, segment_path,
 };
 
-use crate::checkpoint::checkpointer::{Checkpointer, UnreferencedPacks, write_pages};
+use crate::checkpoint::checkpointer::{Checkpointer, UnreferencedPacks};
 use crate::checkpoint::dictionary::with_dictionary;
 use crate::checkpoint::pack_numbers::{check_pack_number, create_directories, next_pack};
 use crate::checkpoint::pruner::Pruner;
 use crate::checkpoint::references::referenced_by;
 use crate::checkpoint::repack::Repacker;
+use crate::checkpoint::trees::Update;
 use crate::compression_scheduler::compress;
 use crate::epoch::{Epoch, newest_checkpoint, pack_directory};
 use crate::epoch_set::EpochSet;
@@ -131,10 +132,9 @@ impl<'a> Eraser<'a> {
                 name,
             });
         }
-        for id in (1..now.next_branch().0).map(BranchId) {
-            let state = now.branch_or_dropped(id).expect("branches have numbers in order");
+        for (id, state) in now.branches_and_dropped().skip(1) {
             let (main, fork) = *now.lineage(id, head).last().expect("a lineage has a branch");
-            if is_old(main, fork) && then.branch_or_dropped(id).is_none_or(|then| !then.dropped) {
+            if is_old(main, fork) && (id >= then.next_branch() || then.branch(id).is_some()) {
                 holders.insert(Holder { kind: "branch", name: state.name.clone(), is_dropped: state.dropped });
             }
         }
@@ -232,8 +232,9 @@ impl<'a> Eraser<'a> {
         let old = old.with(old.numbers().chain([scratch]));
 
         let (new, dictionary, number) = with_dictionary(self.store, &newest, head, &old.with([]), scratch + 1)?;
-        let (main, page_size) = ((Root::EMPTY, Root::EMPTY), self.store.page_size() as usize);
-        let mut repacker = Repacker { old: &old, new, page_size, compression, dictionary, main, should_continue };
+        let ((copies, originals), page_size) = (Default::default(), self.store.page_size() as usize);
+        let mut repacker =
+            Repacker { old: &old, new, page_size, compression, dictionary, copies, originals, should_continue };
         for (manifest, number) in kept.values_mut().zip(number..) {
             repacker.repack(manifest, number)?;
             manifest.last_pack = last_pack;
@@ -270,11 +271,11 @@ impl<'a> Eraser<'a> {
                 Err(StoreError::HistoryPruned { .. }) => continue,
                 snapshot => snapshot?,
             };
-            let all = Vec::from_iter((1..=snapshot.page_count()).map(PageNo));
-            let root = write_pages(&snapshot, &kept[&self.first].branches[0].root, &all, writer)?;
+            let main = kept[&self.first].branches[&BranchId::MAIN].root;
+            let root = Update::of_all_pages(&snapshot, vec![main]).write(&snapshot, writer)?;
             let lineage = epoch.index.read().lineage(branch, at);
             for (_, manifest) in kept.range_mut(..entry) {
-                let known = lineage.iter().find(|(id, _)| (id.0 as usize) < manifest.branches.len());
+                let known = lineage.iter().find(|(id, _)| manifest.branches.contains_key(id));
                 let (branch, at) = *known.expect("main is there from the start");
                 if !manifest.pins.iter().any(|pin| (pin.branch, pin.at) == (branch, at)) {
                     manifest.pins.push(Pin { branch, at, version: snapshot.version(), root });

@@ -3,6 +3,7 @@
 //! Pruning after an ordinary checkpoint tolerates some waste in packs and keeps the checkpoints of
 //! the last minute. An explicit collection removes those too.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,7 +138,8 @@ impl<'a> GarbageCollector<'a> {
             segment: version.next(),
             offset: 0,
             page_size: index.page_size(),
-            branches: Vec::new(),
+            branches: BTreeMap::new(),
+            next_branch: index.next_branch(),
             pins: Vec::new(),
             bulk_root: None,
             tags: Vec::new(),

@@ -10,4 +10,5 @@ pub mod pruner;
 pub mod rebase;
 pub mod references;
 mod repack;
+mod trees;
 pub(crate) mod usage;

@@ -11,27 +11,24 @@
 
 use std::sync::Arc;
 
-use maniac_base::{BranchId, PageNo, PageSource, Version};
+use maniac_base::Version;
 use maniac_chunk::{Root, Writer};
 use maniac_disk::Disk;
 use maniac_log::Log;
 
-use crate::checkpoint::checkpointer::write_pages;
 use crate::checkpoint::compaction::compact;
 use crate::checkpoint::dictionary::with_dictionary;
 use crate::checkpoint::pack_numbers::check_pack_number;
+use crate::checkpoint::trees::{StoredTrees, Update};
 use crate::epoch::Epoch;
 use crate::error::StoreError;
-use crate::manifests::manifest::{BranchRecord, Manifest};
+use crate::manifests::manifest::{Manifest, Pin};
 use crate::replication::upload_state::UploadState;
 use crate::snapshot::Snapshot;
 use crate::store::Store;
 
 /// The number of pages between two checks for cancellation.
 const PIECE: usize = 1 << 14;
-
-/// Does what `write_pages` does.
-type Put<'a> = dyn FnMut(&Snapshot, &Root, &[PageNo]) -> Result<Root, StoreError> + 'a;
 
 /// Rewrites a checkpoint so that it reuses the packs that another node has uploaded.
 pub struct Rebaser<'a> {
@@ -68,18 +65,15 @@ impl<'a> Rebaser<'a> {
         let own = manifest.packs(self.log);
         let own_bytes = own.numbers().map(|number| own.length(number)).sum::<Result<u64, _>>()?;
         let mut writer = Writer::begin(&packs, number, manifest.compression, dictionary)?;
-        self.rebase_roots(&epoch, &mut manifest, &theirs, &mut |snapshot, old, changed| {
-            // Work in pieces, so that cancellation is prompt.
-            let mut pieces = changed.chunks(PIECE);
-            let mut root = write_pages(snapshot, old, pieces.next().unwrap_or_default(), &mut writer)?;
-            for piece in pieces {
-                if !should_continue() {
-                    return Err(StoreError::Interrupted { what: "the upload" });
-                }
-                root = write_pages(snapshot, &root, piece, &mut writer)?;
-            }
-            Ok(root)
-        })?;
+        if manifest.bulk_root.is_some() {
+            return Err(StoreError::Cluster { reason: "a checkpoint with a bulk tree cannot be rebased".into() });
+        }
+        let mut stored = StoredTrees::new(&epoch.index.read(), theirs.trees());
+        for (tree, root) in manifest.trees_by_age() {
+            let snapshot = Snapshot::from_epoch(self.store, &epoch, tree.branch, tree.at)?;
+            *root = write_in_pieces(stored.plan(&epoch, &snapshot, None)?, &snapshot, &mut writer, should_continue)?;
+            stored.insert(&epoch.index.read(), Pin { root: *root, ..tree });
+        }
         let written = (!writer.is_empty()).then(|| writer.finish()).transpose()?;
         let packs = packs.with(packs.numbers().chain(written.map(|_| number)).collect::<Vec<u32>>());
         (manifest.packs, manifest.last_pack) = (packs.sorted_numbers(), number);
@@ -89,66 +83,23 @@ impl<'a> Rebaser<'a> {
         manifest.write(&**disk, directory, self.store.id(), self.log.data_keys())?;
         Ok(manifest.packs)
     }
+}
 
-    /// Rebuilds the tree of each branch and pin of `ours` on those of `theirs`. `epoch` must start
-    /// at `ours`.
-    fn rebase_roots(
-        &self,
-        epoch: &Arc<Epoch>,
-        ours: &mut Manifest,
-        theirs: &Manifest,
-        put: &mut Put<'_>,
-    ) -> Result<(), StoreError> {
-        let version = ours.version;
-        // A branch or pin that `theirs` lacks shares pages with a branch that is already rebased.
-        let beside = |branches: &[BranchRecord], near: BranchId, snapshot: &Snapshot| {
-            let near = if branches[near.0 as usize].dropped { BranchId::MAIN } else { near };
-            let changed = Snapshot::from_epoch(self.store, epoch, near, version)?.differing_pages(snapshot)?;
-            Ok::<_, StoreError>((branches[near.0 as usize].root, changed))
-        };
-        for n in 0..ours.branches.len() {
-            if ours.branches[n].dropped {
-                continue;
-            }
-            let snapshot = Snapshot::from_epoch(self.store, epoch, BranchId(n as u32), version)?;
-            let (old, changed) = match theirs.branches.get(n) {
-                Some(was) => (was.root, self.changed_since(epoch, &snapshot, theirs.version, was)?),
-                None => beside(&ours.branches, ours.branches[n].parent.unwrap_or(BranchId::MAIN), &snapshot)?,
-            };
-            ours.branches[n].root = put(&snapshot, &old, &changed)?;
-        }
-        if ours.bulk_root.is_some() {
-            return Err(StoreError::Cluster { reason: "a checkpoint with a bulk tree cannot be rebased".into() });
-        }
-        for pin in &mut ours.pins {
-            pin.root = match theirs.pins.iter().find(|was| (was.branch, was.at) == (pin.branch, pin.at)) {
-                Some(was) => was.root,
-                None => {
-                    let snapshot = Snapshot::from_epoch(self.store, epoch, pin.branch, pin.at)?;
-                    let (old, changed) = beside(&ours.branches, pin.branch, &snapshot)?;
-                    put(&snapshot, &old, &changed)?
-                }
-            };
-        }
-        Ok(())
-    }
-
-    /// Returns the pages that may have changed since a version, or all if that is not stored here.
-    fn changed_since(
-        &self,
-        epoch: &Arc<Epoch>,
-        snapshot: &Snapshot,
-        since: Version,
-        was: &BranchRecord,
-    ) -> Result<Vec<PageNo>, StoreError> {
-        match Snapshot::from_epoch(self.store, epoch, snapshot.branch(), since) {
-            Ok(then) if (then.version(), then.page_count()) == (was.head, was.root.pages) => {
-                then.differing_pages(snapshot)
-            }
-            Ok(_) | Err(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }) => {
-                Ok((1..=snapshot.page_count()).map(PageNo).collect())
-            }
-            Err(error) => Err(error),
+/// Writes a tree in pieces, so that cancellation is prompt.
+fn write_in_pieces(
+    mut update: Update,
+    snapshot: &Snapshot,
+    writer: &mut Writer,
+    should_continue: &dyn Fn() -> bool,
+) -> Result<Root, StoreError> {
+    let mut rest = std::mem::take(&mut update.changed).into_iter();
+    loop {
+        update.changed = rest.by_ref().take(PIECE).collect();
+        update.base = update.write(snapshot, writer)?;
+        if rest.len() == 0 {
+            return Ok(update.base);
+        } else if !should_continue() {
+            return Err(StoreError::Interrupted { what: "the upload" });
         }
     }
 }

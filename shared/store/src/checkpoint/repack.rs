@@ -4,14 +4,17 @@
 //! that it copies.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
-use maniac_base::PageNo;
+use maniac_base::{BranchId, PageNo};
 use maniac_chunk::{Compression, Packs, Root, Writer};
 
+use crate::checkpoint::trees::StoredTrees;
 use crate::error::StoreError;
-use crate::manifests::manifest::Manifest;
+use crate::index::{Index, Point};
+use crate::manifests::manifest::{Manifest, Pin};
 
-/// Rewrites checkpoints, oldest first. Each shares its unchanged pages with the one before.
+/// Rewrites checkpoints, oldest first. Each tree shares its unchanged pages with its relatives.
 pub(crate) struct Repacker<'a> {
     pub old: &'a Packs,
     pub new: Packs,
@@ -19,8 +22,10 @@ pub(crate) struct Repacker<'a> {
     pub compression: Compression,
     /// The pack of the new dictionary, or 0.
     pub dictionary: u32,
-    /// The last tree of `main`, in the old and in the new packs.
-    pub main: (Root, Root),
+    /// The trees in the new packs.
+    pub copies: StoredTrees,
+    /// The same trees in the old packs.
+    pub originals: BTreeMap<Point, Root>,
     pub should_continue: &'a dyn Fn() -> bool,
 }
 
@@ -28,12 +33,18 @@ impl Repacker<'_> {
     /// Writes the pack `number` if it is needed, and points `manifest` to the new packs.
     pub fn repack(&mut self, manifest: &mut Manifest, number: u32) -> Result<(), StoreError> {
         let mut writer = Writer::begin(&self.new, number, self.compression, self.dictionary)?;
-        for (n, root) in manifest.roots_mut().enumerate().filter(|(_, root)| **root != Root::EMPTY) {
-            let copy = self.copy(root, &mut writer)?;
-            if n == 0 {
-                self.main = (*root, copy);
-            }
-            *root = copy;
+        let index = Index::from_checkpoint(manifest);
+        for (tree, root) in manifest.trees_by_age() {
+            let commit = (tree.branch, tree.version);
+            *root = match self.copies.get(&index, commit) {
+                Some(copy) => copy,
+                None => self.copy(root, &self.copies.relatives(&index, commit), &mut writer)?,
+            };
+            self.copies.insert(&index, Pin { root: *root, ..tree });
+            self.originals.insert((tree.branch, tree.at), tree.root);
+        }
+        if let Some(root) = &mut manifest.bulk_root {
+            *root = self.copy(root, &self.copies.relatives(&index, (BranchId::MAIN, manifest.version)), &mut writer)?;
         }
         if !writer.is_empty() {
             writer.finish()?;
@@ -43,12 +54,14 @@ impl Repacker<'_> {
         Ok(self.new.check_complete(manifest.roots())?)
     }
 
-    fn copy(&self, root: &Root, writer: &mut Writer) -> Result<Root, StoreError> {
-        let (before, copied) = self.main;
+    fn copy(&self, root: &Root, relatives: &[Pin], writer: &mut Writer) -> Result<Root, StoreError> {
+        let base = relatives.first().map(|base| (self.originals[&(base.branch, base.at)], base.root));
+        let (before, copied) = base.unwrap_or((Root::EMPTY, Root::EMPTY));
+        let similar = Vec::from_iter(relatives.iter().map(|tree| tree.root));
         let mut changed = before.differing(root, self.old)?;
         changed.retain(|page| page.0 <= before.pages);
         changed.extend((before.pages + 1..=root.pages).map(PageNo));
-        writer.update(&copied, root.pages, &changed, &mut |no| {
+        writer.update_sharing(&copied, &similar, root.pages, &changed, &mut |no| {
             if !(self.should_continue)() {
                 return Err(StoreError::Interrupted { what: "the erasure" });
             }

@@ -3,6 +3,7 @@
 use maniac_base::{BranchId, Version};
 use maniac_chunk::Root;
 
+use super::Point;
 use super::frames::Heads;
 use crate::manifests::manifest::BranchRecord;
 
@@ -59,6 +60,15 @@ impl BranchState {
         BranchState { dropped, at_checkpoint, merges, ..BranchState::new(name, parent, fork, created_ms) }
     }
 
+    pub(super) fn forgotten() -> BranchState {
+        let at_checkpoint = Some(AtCheckpoint { head: Version(0), commits: 0, root: Root::EMPTY });
+        BranchState { dropped: true, at_checkpoint, ..BranchState::new(String::new(), None, Version(0), 0) }
+    }
+
+    pub fn fork_point(&self) -> Option<Point> {
+        Some((self.parent?, self.fork))
+    }
+
     pub fn head(&self) -> Version {
         let before = self.at_checkpoint.as_ref().map_or(self.fork, |at| at.head);
         self.commits.last().copied().unwrap_or(before)
@@ -81,6 +91,11 @@ impl BranchState {
     /// Returns the version of each merge commit, with the branch and version that it merged.
     pub fn merges(&self) -> &[(Version, BranchId, Version)] {
         &self.merges
+    }
+
+    /// Returns the merges at or before `at`.
+    pub fn merges_up_to(&self, at: Version) -> &[(Version, BranchId, Version)] {
+        &self.merges[..self.merges.partition_point(|(version, ..)| *version <= at)]
     }
 
     /// Returns the number of fast-forwards since the index's checkpoint.

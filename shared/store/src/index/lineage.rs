@@ -51,8 +51,8 @@ impl Index {
     pub fn lineage(&self, branch: BranchId, at: Version) -> Lineage {
         let mut lineage = Lineage::from_slice(&[(branch, at)]);
         let (mut id, mut limit) = (branch, at);
-        while let Some(parent) = self.branches[id.0 as usize].parent {
-            limit = limit.min(self.branches[id.0 as usize].fork);
+        while let Some(parent) = self.branches[id].parent {
+            limit = limit.min(self.branches[id].fork);
             id = parent;
             lineage.push((id, limit));
         }
@@ -61,7 +61,7 @@ impl Index {
 
     pub fn page_lineage(&self, branch: BranchId, at: Version) -> Lineage {
         let step = |&(id, limit): &(BranchId, Version)| {
-            let state = &self.branches[id.0 as usize];
+            let state = &self.branches[id];
             match state.fast_forward_at(limit) {
                 Some((_, Source::Merged(source, version))) => Some((source, version)),
                 Some((_, Source::Bulk(_))) => None,
@@ -69,6 +69,11 @@ impl Index {
             }
         };
         std::iter::successors(Some((branch, at)), step).collect()
+    }
+
+    /// Returns the newest indexed commit up to `at` that has replaced all pages of a branch.
+    pub fn last_fast_forward(&self, branch: BranchId, at: Version) -> Option<Version> {
+        self.branches[branch].fast_forward_at(at).map(|(version, _)| version)
     }
 
     /// Returns the first commit of a lineage whose merge brought `ancestor` into it.
@@ -84,7 +89,7 @@ impl Index {
     /// Returns the branches, even dropped ones, that merges have brought into a lineage and whose
     /// names are `wanted`.
     pub fn merged_branches(&self, lineage: &Lineage, wanted: &dyn Fn(&str) -> bool) -> Vec<MergedBranch> {
-        let named = (0..).map(BranchId).zip(self.branches.iter()).filter(|(_, state)| wanted(&state.name));
+        let named = self.branches.iter().filter(|(_, state)| wanted(&state.name));
         let merged = named.filter_map(|(id, state)| {
             let version = self.merge_of(lineage, (id, state.fork.next()))?;
             Some(MergedBranch { version, id, parent: state.parent?, name: state.name.clone() })
@@ -99,7 +104,7 @@ impl Index {
         after: Version,
     ) -> impl Iterator<Item = (Version, BranchId, Version)> + 'i {
         lineage.iter().flat_map(move |&(branch, at)| {
-            let merges = &self.branches[branch.0 as usize].merges;
+            let merges = &self.branches[branch].merges;
             let first = merges.partition_point(|(version, ..)| *version <= after);
             merges[first..].iter().copied().take_while(move |(version, ..)| *version <= at)
         })
@@ -108,7 +113,7 @@ impl Index {
     /// Returns how many steps of a page lineage a lookup must search, and where it continues.
     pub fn origin(&self, lineage: &Lineage) -> (usize, Origin) {
         for (n, (branch, limit)) in lineage.iter().enumerate() {
-            match self.branches[branch.0 as usize].fast_forward_at(*limit) {
+            match self.branches[*branch].fast_forward_at(*limit) {
                 Some((_, Source::Merged(..))) => continue,
                 Some((version, Source::Bulk(root))) => return (n + 1, Origin::Checkpoint(version, root)),
                 None => (),
@@ -118,7 +123,7 @@ impl Index {
             {
                 return (n + 1, Origin::Checkpoint(version, root));
             }
-            match &self.branches[branch.0 as usize].at_checkpoint {
+            match &self.branches[*branch].at_checkpoint {
                 Some(at) if *limit >= at.head => return (n + 1, Origin::Checkpoint(at.head, at.root)),
                 // The branch had no commit of its own yet, so continue with its parent.
                 Some(_) if lineage.get(n + 1).is_some_and(|(_, next)| next == limit) => (),
@@ -127,7 +132,7 @@ impl Index {
             }
         }
         let (last, _) = lineage.last().expect("a lineage has a branch");
-        (lineage.len(), Origin::Nothing(self.branches[last.0 as usize].fork))
+        (lineage.len(), Origin::Nothing(self.branches[*last].fork))
     }
 
     /// Returns the pages whose frames differ between two page lineages, in ascending order. It
@@ -141,7 +146,7 @@ impl Index {
         branches.dedup();
         let mut pages: Vec<PageNo> = Vec::new();
         for branch in branches {
-            let state = &self.branches[branch.0 as usize];
+            let state = &self.branches[branch];
             let [one, other] = own.map(|steps| -> SmallVec<[Version; 2]> {
                 steps.iter().filter(|(id, _)| *id == branch).map(|(_, limit)| *limit).collect()
             });
@@ -160,7 +165,7 @@ impl Index {
 
     /// Returns the newest commit of `branch` as of `at`, which may be an ancestor's.
     pub fn version_at(&self, branch: BranchId, at: Version) -> Version {
-        let state = &self.branches[branch.0 as usize];
+        let state = &self.branches[branch];
         match (state.commit_at(at), &state.at_checkpoint, state.parent) {
             (Some(version), ..) => version,
             // Before the checkpoint, this is only an upper bound.
@@ -172,18 +177,16 @@ impl Index {
 
     /// Returns the newest indexed commit of a lineage or its prefix.
     pub fn newest_commit(&self, lineage: &[(BranchId, Version)]) -> Option<Version> {
-        lineage.iter().find_map(|(branch, limit)| self.branches[branch.0 as usize].commit_at(*limit))
+        lineage.iter().find_map(|(branch, limit)| self.branches[*branch].commit_at(*limit))
     }
 
     /// Returns the versions before the index that forks, tags and merges reference and the
     /// checkpoint lacks.
     pub fn unpinned_references(&self) -> Vec<Version> {
-        let forks = self.branches.iter().filter(|branch| branch.at_checkpoint.is_none());
-        let forks = forks.filter_map(|branch| Some((branch.parent?, branch.fork)));
+        let forks = self.branches.iter().filter(|(_, branch)| branch.at_checkpoint.is_none());
+        let forks = forks.filter_map(|(_, branch)| branch.fork_point());
         let tags = self.tags.values().map(|tag| (tag.branch, tag.version));
-        let merges = self.branches.iter().flat_map(|branch| &branch.merges);
-        let merges =
-            merges.filter(|(version, ..)| *version > self.start).map(|(_, branch, version)| (*branch, *version));
+        let merges = self.all_merges().filter(|(merge, _)| merge.1 > self.start).map(|(_, source)| source);
         let referred = forks.chain(tags).chain(merges);
         referred.filter_map(|(branch, at)| self.earlier_dependency(branch, at)).map(|(_, at)| at).collect()
     }
@@ -199,7 +202,7 @@ impl Index {
 
     /// Returns the page count at a branch's head, or `None` if that needs an earlier epoch.
     pub fn pages_at_head(&self, branch: BranchId) -> Option<u32> {
-        let head = self.branches[branch.0 as usize].head();
+        let head = self.branches[branch].head();
         match (self.entry(head), self.origin(&self.page_lineage(branch, head)).1) {
             (Some(entry), _) => Some(entry.page_count),
             (None, Origin::Checkpoint(_, root)) => Some(root.pages),
@@ -210,6 +213,6 @@ impl Index {
 
     /// Returns the pages for which any of these branches has a frame in the index.
     pub fn touched(&self, lineage: &[(BranchId, Version)]) -> Vec<PageNo> {
-        lineage.iter().flat_map(|(branch, _)| self.branches[branch.0 as usize].heads.pages()).collect()
+        lineage.iter().flat_map(|(branch, _)| self.branches[*branch].heads.pages()).collect()
     }
 }

@@ -10,6 +10,7 @@ use maniac_base::{BranchId, Version};
 use rustc_hash::FxHashMap;
 
 use super::Index;
+use super::graph::VersionGraph;
 
 /// A branch at a version.
 pub type Point = (BranchId, Version);
@@ -72,7 +73,7 @@ impl Index {
             });
             let sides = pending.filter(|marks| marks & SUPERSEDED == 0).fold(0, |all, marks| all | marks);
             let Some((version, step, branch)) = steps.pop().filter(|_| sides == ONE | OTHER) else { break };
-            let state = &self.branches[branch.0 as usize];
+            let state = &self.branches[branch];
             let merge_before = |end: usize| end.checked_sub(1).map(|n| (state.merges[n].0, Step::Merge(n), branch));
             match step {
                 Step::Mark(new) => {
@@ -106,7 +107,7 @@ impl Index {
     /// Returns true if `point` includes `other`, or both versions that `other` has merged.
     pub fn is_up_to_date(&self, point: Point, other: Point) -> bool {
         let (branch, version) = self.owner(other);
-        let merge = self.branches[branch.0 as usize].merges.iter().rfind(|(at, ..)| *at == version);
+        let merge = self.branches[branch].merges_up_to(version).last().filter(|(at, ..)| *at == version);
         self.includes(point, other)
             || merge.is_some_and(|&(_, source, at)| {
                 let previous = self.version_at(branch, Version(version.0 - 1));
@@ -119,8 +120,8 @@ impl Index {
         let node = |point: Point| (point.1, self.owner(point).0);
         let (start, mut pending, mut found) = (node(ancestor), BTreeSet::from([node(point)]), Vec::new());
         while let Some(at @ (version, branch)) = pending.pop_last().filter(|(version, _)| *version > start.0) {
-            let state = &self.branches[branch.0 as usize];
-            let parents = match state.merges[..state.merges.partition_point(|(at, ..)| *at <= version)].last() {
+            let state = &self.branches[branch];
+            let parents = match state.merges_up_to(version).last() {
                 Some(&(merge, source, of)) if merge == version => {
                     Parents::Merge([node((branch, Version(version.0 - 1))), node((source, of))])
                 }
@@ -139,8 +140,8 @@ impl Index {
     }
 
     /// Returns the same version on the branch that committed it.
-    pub(super) fn owner(&self, (mut branch, version): Point) -> Point {
-        while let state = &self.branches[branch.0 as usize]
+    pub fn owner(&self, (mut branch, version): Point) -> Point {
+        while let state = &self.branches[branch]
             && let Some(parent) = state.parent.filter(|_| version <= state.fork)
         {
             branch = parent;
@@ -151,33 +152,23 @@ impl Index {
     /// Returns true if a version belongs to a dropped branch whose pages the checkpoint has
     /// discarded.
     pub fn is_discarded(&self, (branch, version): Point) -> bool {
-        let state = &self.branches[branch.0 as usize];
+        let state = &self.branches[branch];
         state.dropped && state.root() == Some(maniac_chunk::Root::EMPTY) && self.pin(branch, version).is_none()
+    }
+
+    /// Returns each merge commit with its source.
+    pub(super) fn all_merges(&self) -> impl Iterator<Item = (Point, Point)> {
+        self.branches
+            .iter()
+            .flat_map(|(id, state)| state.merges.iter().map(move |&(at, source, of)| ((id, at), (source, of))))
     }
 
     /// Returns the versions that future merges may need as a base: the fork points, and the merge
     /// bases of all pairs of branches, with those from which several bases are merged.
     pub fn ancestors(&self) -> Vec<Point> {
-        let forks = self.branches().filter_map(|(_, state)| Some((state.parent?, state.fork)));
-        let mut ancestors: Vec<Point> = forks.collect();
-        let merged = self.branches.iter().flat_map(|state| &state.merges);
-        let sources: BTreeSet<BranchId> =
-            merged.flat_map(|(_, source, at)| self.lineage(*source, *at)).map(|(branch, _)| branch).collect();
-        // A branch that no merge has read or written has the same bases as its fork point.
-        let tips = self.branches().map(|(id, state)| match state.merges.is_empty() && !sources.contains(&id) {
-            true => self.owner((id, if state.parent.is_some() { state.fork } else { state.head() })),
-            false => (id, state.head()),
-        });
-        let tips = Vec::from_iter(BTreeSet::from_iter(tips.filter(|_| !sources.is_empty())));
-        let (mut level, mut sets) = (Vec::new(), BTreeSet::new());
-        for (n, one) in tips.iter().enumerate() {
-            level.extend(tips[..n].iter().map(|other| self.merge_bases(*one, &[*other])));
-        }
-        for _ in 0..=MAX_BASE_DEPTH {
-            level.retain(|set| sets.insert(set.clone()));
-            level = level.iter().flat_map(|set| (1..set.len()).map(|n| self.merge_bases(set[n], &set[..n]))).collect();
-        }
-        let bases = BTreeSet::from_iter(sets.into_iter().flatten());
+        let mut ancestors = Vec::from_iter(self.branches().filter_map(|(_, state)| state.fork_point()));
+        let heads = self.branches().map(|(id, state)| (id, state.head())).collect();
+        let bases = VersionGraph::new(self, &heads).bases(&heads, &BTreeSet::new());
         ancestors.extend(bases.into_iter().filter(|base| !self.is_discarded(*base)));
         // A fork point that precedes the parent's own commits is also one of the grandparent.
         ancestors.extend(ancestors.clone().into_iter().map(|point| self.owner(point)));

@@ -1,16 +1,23 @@
 //! The in-memory index of an epoch.
 //!
 //! - `frames` locates pages in the log.
-//! - `branches` holds the state of each branch.
+//! - `branches` holds the state of each branch, and `branch_table` finds it.
 //! - `lineage` follows a branch to its ancestors.
-//! - `merge_base` finds the common ancestors of two branches.
+//! - `merge_base` finds the common ancestors of two branches, and `graph` those of all.
+//! - `expiry` forgets dropped branches.
 //!
 //! An entry costs 32 bytes, and each page in it 24.
 
+mod branch_table;
 mod branches;
+mod expiry;
 mod frames;
+mod graph;
 mod lineage;
 mod merge_base;
+mod range_set;
+#[cfg(test)]
+mod tests;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -21,16 +28,17 @@ use maniac_log::{BranchNote, Defect, EntryKind, EntryRef, TagNote, TransactionNo
 use rustc_hash::FxHashMap;
 
 use crate::conflict;
-use crate::manifests::manifest::Manifest;
+use crate::manifests::manifest::{Manifest, Pin};
 use crate::retention::{Retention, Tag};
 use crate::size_limits::SizeLimits;
+use branch_table::BranchTable;
 use branches::Source;
 use frames::Frames;
 
 pub use branches::BranchState;
 pub use frames::{FrameId, Location, Pieces};
 pub use lineage::{Lineage, MergedBranch, Origin};
-pub use merge_base::{MAX_BASE_DEPTH, Parents};
+pub use merge_base::{MAX_BASE_DEPTH, Parents, Point};
 
 /// Returns the decrypted note of an entry.
 fn note<'a>(entry: &EntryRef<'a>) -> Result<Cow<'a, [u8]>, String> {
@@ -65,8 +73,7 @@ pub struct Index {
     start_ms: i64,
     entries: Vec<EntryMeta>,
     frames: Frames,
-    /// By branch id; ids are given in order.
-    branches: Vec<BranchState>,
+    branches: BranchTable,
     page_size: u32,
     retention: Retention,
     size_limits: SizeLimits,
@@ -93,7 +100,10 @@ impl Index {
             start_ms: 0,
             entries: Vec::new(),
             frames: Frames::default(),
-            branches: vec![BranchState::new("main".into(), None, start, created_ms)],
+            branches: BranchTable::new(
+                [(BranchId::MAIN, BranchState::new("main".into(), None, start, created_ms))],
+                BranchId(1),
+            ),
             page_size: 0,
             retention: Retention::default(),
             size_limits: SizeLimits::default(),
@@ -116,7 +126,10 @@ impl Index {
             start_ms: manifest.time_ms,
             entries: Vec::new(),
             frames: Frames::default(),
-            branches: manifest.branches.iter().map(BranchState::at_checkpoint).collect(),
+            branches: BranchTable::new(
+                manifest.branches.iter().map(|(id, record)| (*id, BranchState::at_checkpoint(record))),
+                manifest.next_branch,
+            ),
             page_size: manifest.page_size,
             retention: manifest.retention,
             size_limits: manifest.size_limits,
@@ -181,7 +194,7 @@ impl Index {
     pub fn has_replaced_tree(&self) -> bool {
         let is_replaced =
             |branch: &BranchState| branch.fast_forward_count() > 0 && branch.root().is_some_and(|root| root.pages > 0);
-        self.bulk_root.is_some() && self.branches.iter().any(is_replaced)
+        self.bulk_root.is_some() && self.branches.iter().any(|(_, branch)| is_replaced(branch))
     }
 
     /// Returns true if the entries span a retention step, which is at least `min_ms`.
@@ -193,6 +206,15 @@ impl Index {
     /// Returns an older version of a branch, if the checkpoint pins it.
     pub fn pin(&self, branch: BranchId, at: Version) -> Option<(Version, Root)> {
         self.pins.get(&(branch, at)).copied()
+    }
+
+    /// Returns the checkpoint's trees: its pins, and its heads that have pages.
+    pub fn checkpoint_trees(&self) -> impl Iterator<Item = Pin> {
+        let heads = self.branches.iter().filter_map(|(branch, state)| {
+            let (at, root) = (state.checkpoint_head()?, state.root()?);
+            (root.pages > 0).then_some(Pin { branch, at, version: at, root })
+        });
+        self.pins.iter().map(|(&(branch, at), &(version, root))| Pin { branch, at, version, root }).chain(heads)
     }
 
     pub fn last(&self) -> Version {
@@ -223,7 +245,7 @@ impl Index {
         let branch = |state: &BranchState| state.heads.memory() + state.commits.capacity() * 8;
         self.entries.capacity() * size_of::<EntryMeta>()
             + self.frames.memory()
-            + self.branches.iter().map(branch).sum::<usize>()
+            + self.branches.iter().map(|(_, state)| branch(state)).sum::<usize>()
     }
 
     pub fn last_time_ms(&self) -> i64 {
@@ -240,19 +262,32 @@ impl Index {
     }
 
     pub fn branches(&self) -> impl Iterator<Item = (BranchId, &BranchState)> {
-        self.branches.iter().enumerate().map(|(id, state)| (BranchId(id as u32), state)).filter(|(_, s)| !s.dropped)
+        self.branches.iter().filter(|(_, state)| !state.dropped)
+    }
+
+    pub fn branches_and_dropped(&self) -> impl Iterator<Item = (BranchId, &BranchState)> {
+        self.branches.iter()
+    }
+
+    pub fn branch_named(&self, name: &str) -> Option<BranchId> {
+        self.branches.named(name)
+    }
+
+    /// Returns true if a branch was dropped so long ago that only its id is left.
+    pub fn is_forgotten(&self, id: BranchId) -> bool {
+        id < self.next_branch() && self.branches.get(id).is_none()
     }
 
     pub fn branch(&self, id: BranchId) -> Option<&BranchState> {
-        self.branches.get(id.0 as usize).filter(|state| !state.dropped)
+        self.branches.get(id).filter(|state| !state.dropped)
     }
 
     pub fn branch_or_dropped(&self, id: BranchId) -> Option<&BranchState> {
-        self.branches.get(id.0 as usize)
+        self.branches.get(id)
     }
 
     pub fn next_branch(&self) -> BranchId {
-        BranchId(self.branches.len() as u32)
+        self.branches.next_id()
     }
 
     /// Adds the next entry, or returns the reason why it is invalid.
@@ -272,7 +307,8 @@ impl Index {
             Some(EntryKind::BranchCreated) => {
                 let note = BranchNote::decode(&note(entry)?).ok_or("a branch's note is malformed")?;
                 self.add_placeholder_branches(header.branch);
-                if header.branch > self.next_branch() || note.parent.0 >= header.branch.0 {
+                if header.branch > self.next_branch() || header.branch.0 == u32::MAX || note.parent.0 >= header.branch.0
+                {
                     return Err(format!("branch {} cannot be created from branch {}", header.branch, note.parent));
                 }
                 // In a cluster, another node's entry may have come between its draft and it.
@@ -285,13 +321,13 @@ impl Index {
                 takes_effect
             }
             Some(EntryKind::BranchDropped) => {
-                let has_child = self.branches().any(|(_, child)| child.parent == Some(header.branch));
-                !has_child && self.change_branch(header.branch, |branch| branch.dropped = true)?
+                self.check_branch(header.branch)?;
+                self.branches.children(header.branch).next().is_none() && self.branches.mark_dropped(header.branch)
             }
             Some(EntryKind::BranchRenamed) => {
                 let name = String::from_utf8(note(entry)?.into_owned()).map_err(|_| "a branch's name is not UTF-8")?;
-                !self.is_taken(&name, header.branch)
-                    && self.change_branch(header.branch, |branch| branch.name = name)?
+                self.check_branch(header.branch)?;
+                !self.is_taken(&name, header.branch) && self.branches.rename(header.branch, name)
             }
             Some(
                 EntryKind::Retention
@@ -355,18 +391,13 @@ impl Index {
 
     /// Returns true if a branch other than `beside` has this name.
     pub fn is_taken(&self, name: &str, beside: BranchId) -> bool {
-        self.branches().any(|(id, state)| state.name == name && id != beside)
+        self.branch_named(name).is_some_and(|id| id != beside)
     }
 
-    /// Applies `change`, or returns false if the branch has been dropped.
-    fn change_branch(&mut self, id: BranchId, change: impl FnOnce(&mut BranchState)) -> Result<bool, String> {
-        self.add_placeholder_branches(BranchId(id.0 + 1));
-        let branch = self.branches.get_mut(id.0 as usize).ok_or(format!("there is no branch {id}"))?;
-        let there = !branch.dropped;
-        if there {
-            change(branch);
-        }
-        Ok(there)
+    /// Fails if an entry names a branch that has never existed.
+    fn check_branch(&mut self, id: BranchId) -> Result<(), String> {
+        self.add_placeholder_branches(BranchId(id.0.saturating_add(1)));
+        if id < self.next_branch() { Ok(()) } else { Err(format!("there is no branch {id}")) }
     }
 
     /// Adds the branches that were created in the missing start of the log, named after their ids.
@@ -380,10 +411,9 @@ impl Index {
     /// Indexes a transaction, or returns false if it conflicts.
     fn apply_transaction(&mut self, entry: &EntryRef<'_>) -> Result<bool, String> {
         let header = &entry.header;
-        self.add_placeholder_branches(BranchId(header.branch.0 + 1));
+        self.check_branch(header.branch)?;
         let (start, lacks_base, has_checkpoint) = (self.start, self.lacks_base(), self.has_checkpoint);
-        let branch = self.branches.get_mut(header.branch.0 as usize);
-        let branch = branch.ok_or_else(|| format!("there is no branch {}", header.branch))?;
+        let Some(branch) = self.branches.get_mut(header.branch) else { return Ok(false) };
         if lacks_base && branch.commits.is_empty() && branch.fork == start && header.base < start {
             // Its last transaction is gone with the log's beginning.
             branch.fork = header.base;
@@ -417,8 +447,9 @@ impl Index {
         };
         self.fast_forwards += usize::from(header.fast_forward);
         let ordinal = u32::try_from(self.entries.len()).map_err(|_| "more than 2^32 entries")?;
+        let merged = merged.filter(|(source, _)| !self.is_forgotten(*source));
         let Index { frames, branches, .. } = self;
-        let branch = &mut branches[header.branch.0 as usize];
+        let branch = branches.get_mut(header.branch).expect("it was found above");
         if !frames.has_capacity_for(header.frames) {
             return Err("more than 2^32 page images".into());
         }
@@ -452,7 +483,7 @@ impl Index {
     /// Returns the newest frame of a page in a page lineage or its prefix, if the index has one.
     pub fn find(&self, lineage: &[(BranchId, Version)], page: PageNo) -> Option<FrameId> {
         lineage.iter().find_map(|(branch, at)| {
-            let state = &self.branches[branch.0 as usize];
+            let state = &self.branches[*branch];
             let frame = self.frames.newest(state.heads.get(page)?, self.entries_to(*at))?;
             match state.fast_forward_at(*at) {
                 Some((since, ..)) if u64::from(self.frames.get(frame).entry) + 1 < self.entries_to(since) => None,
@@ -463,7 +494,7 @@ impl Index {
 
     /// Returns the newest frame of a page on the branch itself.
     pub fn find_own(&self, branch: BranchId, page: PageNo) -> Option<FrameId> {
-        self.branches[branch.0 as usize].heads.get(page)
+        self.branches[branch].heads.get(page)
     }
 
     pub fn location(&self, id: FrameId) -> Location {

@@ -1,5 +1,6 @@
 //! The manifest: the immutable description of a checkpoint. See docs/format.md.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,8 +16,10 @@ use crate::manifests::{catalog, encrypted_manifest};
 use crate::retention::{RETENTION, Retention, Tag};
 use crate::size_limits::SizeLimits;
 
-/// The highest format that this build reads. It adds a bulk tree to `LIMITS_FORMAT`.
-const FORMAT: u32 = 4;
+/// The highest format that this build reads. It omits forgotten branches.
+const FORMAT: u32 = 5;
+/// This format adds a bulk tree to `LIMITS_FORMAT`.
+const BULK_FORMAT: u32 = 4;
 /// This format adds the size limits to `BASIC_FORMAT`.
 const LIMITS_FORMAT: u32 = 3;
 /// The format that is written while the size limits are the defaults, so that older builds read it.
@@ -27,6 +30,8 @@ const HEADER: usize = 96;
 const BRANCH: usize = 64;
 /// The offset of `last_pack`, which is stored in the reserved bytes of the first branch record.
 const LAST_PACK: usize = HEADER + 56;
+/// The offset of the byte that announces a bulk tree in the formats after `BULK_FORMAT`.
+const HAS_BULK_ROOT: usize = 87;
 const MERGE: usize = 20;
 const BULK_ROOT: usize = 13;
 const PIN: usize = 40;
@@ -45,8 +50,10 @@ pub struct Manifest {
     pub segment: Version,
     pub offset: u64,
     pub page_size: u32,
-    /// Indexed by branch id.
-    pub branches: Vec<BranchRecord>,
+    /// The live branches, and the dropped ones that are not forgotten yet.
+    pub branches: BTreeMap<BranchId, BranchRecord>,
+    /// The id that the next new branch gets.
+    pub next_branch: BranchId,
     /// Older versions of branches that are kept.
     pub pins: Vec<Pin>,
     /// The pages of a bulk transaction, which a later entry may commit. The log has no copy of them.
@@ -63,8 +70,8 @@ pub struct Manifest {
     pub last_pack: u32,
 }
 
-/// A branch at a version that is kept although it is not the branch's newest.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The page tree of a branch at a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pin {
     pub branch: BranchId,
     /// The referenced version. `version` is the branch's newest commit as of it.
@@ -191,22 +198,42 @@ impl Manifest {
     /// Returns the page trees of all branches and pins, and the bulk tree.
     pub fn roots(&self) -> impl Iterator<Item = &Root> {
         self.branches
-            .iter()
+            .values()
             .map(|branch| &branch.root)
             .chain(self.pins.iter().map(|pin| &pin.root))
             .chain(&self.bulk_root)
     }
 
     pub fn roots_mut(&mut self) -> impl Iterator<Item = &mut Root> {
-        let branches = self.branches.iter_mut().map(|branch| &mut branch.root);
+        let branches = self.branches.values_mut().map(|branch| &mut branch.root);
         branches.chain(self.pins.iter_mut().map(|pin| &mut pin.root)).chain(&mut self.bulk_root)
+    }
+
+    /// Returns the trees of all branches and pins, in the order of `roots`.
+    pub fn trees(&self) -> impl Iterator<Item = Pin> {
+        let heads = self.branches.iter().map(|(id, branch)| Pin {
+            branch: *id,
+            at: self.version,
+            version: branch.head,
+            root: branch.root,
+        });
+        heads.chain(self.pins.iter().copied())
+    }
+
+    /// Returns the trees that have pages, oldest first, each with its root to replace.
+    pub fn trees_by_age(&mut self) -> Vec<(Pin, &mut Root)> {
+        let trees = Vec::from_iter(self.trees()).into_iter().zip(self.roots_mut());
+        let mut trees = Vec::from_iter(trees.filter(|(tree, _)| tree.root != Root::EMPTY));
+        trees.sort_by_key(|(tree, _)| tree.version);
+        trees
     }
 
     pub(crate) fn encode(&self, id: StoreId) -> Vec<u8> {
         let mut out = Vec::new();
         out.extend_from_slice(&MAGIC);
         let format = match self.bulk_root {
-            Some(_) => FORMAT,
+            _ if self.branches.len() < self.next_branch.0 as usize => FORMAT,
+            Some(_) => BULK_FORMAT,
             None if self.size_limits != SizeLimits::default() => LIMITS_FORMAT,
             None => BASIC_FORMAT,
         };
@@ -223,9 +250,10 @@ impl Manifest {
         out.extend_from_slice(&(self.tags.len() as u32).to_le_bytes());
         out.extend_from_slice(&self.retention.encode());
         out.extend_from_slice(&self.compression.encode());
-        out.extend_from_slice(&[0]);
+        out.push(u8::from(format > BULK_FORMAT && self.bulk_root.is_some()));
         out.extend_from_slice(&self.live_bytes.to_le_bytes());
-        for branch in &self.branches {
+        let successors = self.branches.keys().skip(1).chain([&self.next_branch]);
+        for ((id, branch), successor) in self.branches.iter().zip(successors) {
             let dropped = if branch.dropped { DROPPED } else { 0 };
             let has_parent = if branch.parent.is_some() { HAS_PARENT } else { 0 };
             out.extend_from_slice(&[dropped | has_parent, branch.root.levels]);
@@ -238,7 +266,8 @@ impl Manifest {
             out.extend_from_slice(&branch.root.address.to_bytes());
             out.extend_from_slice(&branch.root.pages.to_le_bytes());
             out.extend_from_slice(&(branch.merges.len() as u32).to_le_bytes());
-            out.extend_from_slice(&[0; 8]);
+            out.extend_from_slice(&[0; 4]);
+            out.extend_from_slice(&(successor.0 - id.0 - 1).to_le_bytes());
             for (version, from, of) in &branch.merges {
                 out.extend_from_slice(&version.0.to_le_bytes());
                 out.extend_from_slice(&from.0.to_le_bytes());
@@ -296,7 +325,7 @@ impl Manifest {
             return Err("the manifest belongs to another store".into());
         }
         let (count, packs) = (u32_at(60) as usize, u32_at(64) as usize);
-        let (mut rest, mut branches) = (&bytes[HEADER..end], Vec::new());
+        let (mut rest, mut branches, mut next_branch) = (&bytes[HEADER..end], BTreeMap::new(), BranchId::MAIN);
         let mut take = |length: usize| {
             let taken = rest.split_at_checked(length).ok_or("a manifest ends too early");
             taken.map(|(taken, left)| {
@@ -305,7 +334,10 @@ impl Manifest {
             })
         };
         for _ in 0..count {
-            branches.push(BranchRecord::decode(&mut take)?);
+            let (record, forgotten) = BranchRecord::decode(&mut take)?;
+            branches.insert(next_branch, record);
+            next_branch.0 =
+                next_branch.0.saturating_add(forgotten).checked_add(1).ok_or("a manifest has too many branches")?;
         }
         let (mut pins, mut tags) = (Vec::new(), Vec::new());
         for _ in 0..u32_at(68) {
@@ -320,7 +352,7 @@ impl Manifest {
             BASIC_FORMAT => SizeLimits::default(),
             _ => SizeLimits::decode(take(SizeLimits::BYTES)?).ok_or("a manifest's size limits are malformed")?,
         };
-        let bulk_root = (u32_at(4) > LIMITS_FORMAT).then(|| {
+        let bulk_root = (u32_at(4) == BULK_FORMAT || u32_at(4) > BULK_FORMAT && bytes[HAS_BULK_ROOT] != 0).then(|| {
             let bytes = take(BULK_ROOT)?;
             root(bytes[12], bytes, u32::from_le_bytes(bytes[8..12].try_into().expect("four bytes")))
         });
@@ -334,6 +366,7 @@ impl Manifest {
             offset: u64_at(48),
             page_size: u32_at(56),
             branches,
+            next_branch,
             pins,
             bulk_root: bulk_root.transpose()?,
             tags,
@@ -351,9 +384,9 @@ impl Manifest {
     /// Checks the invariants of the index: parents precede their children, and no version is newer
     /// than the checkpoint.
     fn is_consistent(&self) -> bool {
-        let is_there = |branch: BranchId, at: Version| (branch.0 as usize) < self.branches.len() && at <= self.version;
-        let branches = self.branches.iter().zip(0..).all(|(branch, id)| {
-            branch.parent.is_none_or(|parent| parent.0 < id)
+        let is_there = |branch: BranchId, at: Version| self.branches.contains_key(&branch) && at <= self.version;
+        let branches = self.branches.iter().all(|(id, branch)| {
+            branch.parent.is_none_or(|parent| parent < *id && self.branches.contains_key(&parent))
                 && branch.fork.max(branch.head) <= self.version
                 && branch.merges.iter().all(|(at, from, version)| is_there(*from, *at.max(version)))
         });
@@ -400,7 +433,10 @@ impl Tag {
 }
 
 impl BranchRecord {
-    fn decode<'a>(take: &mut dyn FnMut(usize) -> Result<&'a [u8], &'static str>) -> Result<BranchRecord, String> {
+    /// Also returns the number of forgotten branches whose ids follow.
+    fn decode<'a>(
+        take: &mut dyn FnMut(usize) -> Result<&'a [u8], &'static str>,
+    ) -> Result<(BranchRecord, u32), String> {
         let fixed = take(BRANCH)?;
         let u32_at = |at: usize| u32::from_le_bytes(fixed[at..at + 4].try_into().expect("four bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(fixed[at..at + 8].try_into().expect("eight bytes"));
@@ -413,7 +449,7 @@ impl BranchRecord {
         let merges = merges.map(merge).collect();
         let name = take(usize::from(u16::from_le_bytes([fixed[2], fixed[3]])))?;
         let root = root(fixed[1], &fixed[40..], u32_at(48))?;
-        Ok(BranchRecord {
+        let record = BranchRecord {
             name: std::str::from_utf8(name).map_err(|_| "a branch's name is not UTF-8")?.to_owned(),
             parent: (fixed[0] & HAS_PARENT != 0).then_some(BranchId(u32_at(4))),
             fork: Version(u64_at(8)),
@@ -423,7 +459,8 @@ impl BranchRecord {
             commits: u64_at(32),
             merges,
             root,
-        })
+        };
+        Ok((record, u32_at(60)))
     }
 }
 
@@ -466,7 +503,8 @@ mod tests {
             retention: Retention::Versions(12),
             size_limits: SizeLimits { max_bytes: Some(5), min_free_bytes: None },
             compression: Compression::new(Method::Zstd),
-            branches: vec![main, dev],
+            branches: BTreeMap::from([(BranchId::MAIN, main), (BranchId(1), dev)]),
+            next_branch: BranchId(2),
             packs: vec![1, 2],
             live_bytes: 4096,
             last_pack: 11,
@@ -479,6 +517,15 @@ mod tests {
         assert_eq!(Manifest::decode(&bytes, StoreId(9)), Ok(manifest()));
         let error = format!("{:?}", Manifest::decode(&bytes, StoreId(8)).unwrap_err());
         assert!(error.contains("another store"), "{error}");
+    }
+
+    #[test]
+    fn forgotten_branches_keep_their_ids() {
+        for bulk_root in [None, manifest().bulk_root] {
+            let mut sparse = Manifest { next_branch: BranchId(12), bulk_root, ..manifest() };
+            sparse.branches.insert(BranchId(7), sparse.branches[&BranchId(1)].clone());
+            assert_eq!(Manifest::decode(&sparse.encode(StoreId(9)), StoreId(9)), Ok(sparse));
+        }
     }
 
     #[test]

@@ -40,6 +40,9 @@ impl Snapshot {
         self.store.epochs().retry_if_pruned(|| {
             let epoch = self.store.epochs().current();
             let (here, there) = (self.point(), Vec::from_iter(merged.iter().map(Snapshot::point)));
+            for point in there.iter().chain([&here]) {
+                self.store.epochs().check_remembered(&epoch.index.read(), *point)?;
+            }
             let points = epoch.index.read().merge_bases(here, &there);
             let is_up_to_date = there.iter().all(|there| epoch.index.read().is_up_to_date(here, *there));
             let (mut others, mut pruned) = (Vec::new(), Vec::new());
@@ -76,6 +79,11 @@ impl Snapshot {
     /// last node. The graph is empty if there is no path.
     pub fn paths_from(&self, ancestor: &Snapshot) -> BTreeMap<(Version, BranchId), Parents> {
         self.store.epochs().current().index.read().paths(ancestor.point(), self.point())
+    }
+
+    /// Returns true if this snapshot includes the changes of `other`, by forks or by merges.
+    pub fn includes(&self, other: &Snapshot) -> bool {
+        self.store.epochs().current().index.read().includes(self.point(), other.point())
     }
 
     fn point(&self) -> (BranchId, Version) {

@@ -150,6 +150,7 @@ impl Snapshot {
             let index = epoch.index.read();
             let known = lineage.iter().find(|(branch, _)| *branch < index.next_branch());
             let (known, at) = *known.expect("main is there from the start");
+            store.epochs().check_remembered(&index, (known, at))?;
             let lineage = index.page_lineage(known, at);
             let (depth, origin) = index.origin(&lineage);
             let newest = index.newest_commit(&lineage[..depth]);

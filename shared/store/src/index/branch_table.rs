@@ -1,0 +1,90 @@
+//! The branches of an index, by id and by name.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use maniac_base::BranchId;
+
+use super::BranchState;
+
+/// Ids are given in order, and never reused. A lower id than the next one that has no state
+/// belongs to a *forgotten* branch, which was dropped before the retention.
+pub struct BranchTable {
+    states: BTreeMap<BranchId, BranchState>,
+    next: BranchId,
+    /// The live branches by name.
+    names: HashMap<String, BranchId>,
+    /// The live branches, each after its parent.
+    children: BTreeSet<(BranchId, BranchId)>,
+    forgotten: BranchState,
+}
+
+impl BranchTable {
+    pub fn new(states: impl IntoIterator<Item = (BranchId, BranchState)>, next: BranchId) -> Self {
+        let states = BTreeMap::from_iter(states);
+        let live = || states.iter().filter(|(_, state)| !state.dropped);
+        let names = live().map(|(id, state)| (state.name.clone(), *id)).collect();
+        let children = live().filter_map(|(id, state)| Some((state.parent?, *id))).collect();
+        BranchTable { states, next, names, children, forgotten: BranchState::forgotten() }
+    }
+
+    pub fn next_id(&self) -> BranchId {
+        self.next
+    }
+
+    /// Returns the live and the dropped branches, in the order of their ids.
+    pub fn iter(&self) -> impl Iterator<Item = (BranchId, &BranchState)> {
+        self.states.iter().map(|(id, state)| (*id, state))
+    }
+
+    pub fn get(&self, id: BranchId) -> Option<&BranchState> {
+        self.states.get(&id)
+    }
+
+    /// Returns a branch for a commit. The caller must neither rename nor drop it.
+    pub fn get_mut(&mut self, id: BranchId) -> Option<&mut BranchState> {
+        self.states.get_mut(&id)
+    }
+
+    pub fn named(&self, name: &str) -> Option<BranchId> {
+        self.names.get(name).copied()
+    }
+
+    pub fn children(&self, id: BranchId) -> impl Iterator<Item = BranchId> {
+        self.children.range((id, BranchId(0))..=(id, BranchId(u32::MAX))).map(|(_, child)| *child)
+    }
+
+    pub fn push(&mut self, state: BranchState) {
+        self.names.insert(state.name.clone(), self.next);
+        self.children.extend(state.parent.map(|parent| (parent, self.next)));
+        self.states.insert(self.next, state);
+        self.next.0 += 1;
+    }
+
+    /// Renames a branch, or returns false if it is not live.
+    pub fn rename(&mut self, id: BranchId, name: String) -> bool {
+        let Some(state) = self.states.get_mut(&id).filter(|state| !state.dropped) else { return false };
+        self.names.remove(&std::mem::replace(&mut state.name, name.clone()));
+        self.names.insert(name, id);
+        true
+    }
+
+    /// Drops a branch, or returns false if it is not live.
+    pub fn mark_dropped(&mut self, id: BranchId) -> bool {
+        let Some(state) = self.states.get_mut(&id).filter(|state| !state.dropped) else { return false };
+        state.dropped = true;
+        self.names.remove(&state.name);
+        if let Some(parent) = state.parent {
+            self.children.remove(&(parent, id));
+        }
+        true
+    }
+}
+
+/// An open snapshot may name a forgotten branch. It has no pages and no ancestors.
+impl std::ops::Index<BranchId> for BranchTable {
+    type Output = BranchState;
+
+    fn index(&self, id: BranchId) -> &BranchState {
+        self.get(id).unwrap_or(&self.forgotten)
+    }
+}

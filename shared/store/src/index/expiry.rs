@@ -1,0 +1,86 @@
+//! Forgets dropped branches and their merges after the retention. See docs/design/080.
+
+use std::collections::BTreeSet;
+
+use maniac_base::{BranchId, Version};
+
+use super::graph::VersionGraph;
+use super::{Index, Point};
+use crate::manifests::manifest::Manifest;
+use crate::refs::{RESERVED_PREFIX, STAGING_BRANCH};
+
+impl Index {
+    /// Removes the records that no merge can need from `draft`, the manifest of this index's last
+    /// version. The local history starts at `oldest`.
+    pub fn forget_expired(&self, draft: &mut Manifest, oldest: &Manifest) {
+        let horizon = self.horizon(oldest);
+        let is_expired = |id: BranchId| {
+            id < oldest.next_branch
+                && oldest.branches.get(&id).is_none_or(|then| then.dropped)
+                && self.branches[id].head() <= horizon
+        };
+        let pins = Vec::from_iter(draft.pins.iter().map(|pin| (pin.branch, pin.at)));
+        let needless = self.needless_merges(horizon, &is_expired, &pins);
+        let mut pending = Vec::from_iter(draft.branches.keys().copied().filter(|id| !is_expired(*id)));
+        pending.extend(pins.iter().map(|(branch, _)| *branch).chain(draft.tags.iter().map(|tag| tag.branch)));
+        let mut unreached = std::mem::take(&mut draft.branches);
+        while let Some(id) = pending.pop() {
+            let Some(mut record) = unreached.remove(&id) else { continue };
+            record.merges.retain(|(version, ..)| !needless.contains(&(id, *version)));
+            pending.extend(record.merges.iter().map(|(_, source, _)| *source).chain(record.parent));
+            draft.branches.insert(id, record);
+        }
+    }
+
+    /// Returns a version before which neither the disk nor a bucket retains history.
+    fn horizon(&self, oldest: &Manifest) -> Version {
+        // A size limit prunes the disk early. Only the creation times of branches date that part.
+        let dated = self.branches.iter().map(|(_, state)| (state.fork, state.created_ms));
+        let expired = dated
+            .chain([(oldest.version, oldest.time_ms)])
+            .filter(|at| self.retention.starts_after(*at, (self.last(), self.last_time_ms())));
+        expired.map(|(version, _)| version).max().unwrap_or_default().min(oldest.version)
+    }
+
+    /// Returns merges of expired branches without which all readable versions keep their bases.
+    fn needless_merges(
+        &self,
+        horizon: Version,
+        is_expired: &dyn Fn(BranchId) -> bool,
+        pins: &[Point],
+    ) -> BTreeSet<Point> {
+        // All paths from a readable version into the expired history lead through these tips.
+        let mut tips = BTreeSet::from_iter(pins.iter().copied());
+        for (id, state) in self.branches.iter().filter(|(id, _)| !is_expired(*id)) {
+            tips.extend(state.fork_point().into_iter().chain([(id, state.head().min(horizon))]));
+        }
+        let (mut candidates, mut anchors) = (BTreeSet::new(), BTreeSet::new());
+        for (merge, source) in self.all_merges() {
+            if merge.1 > horizon {
+                tips.insert(source);
+            } else if is_expired(source.0) {
+                candidates.insert(merge);
+            }
+            // A migration asks whether a branch has inherited the cutover of a dropped one.
+            let state = &self.branches[source.0];
+            if state.name.starts_with(RESERVED_PREFIX) && state.name != STAGING_BRANCH {
+                anchors.insert((source.0, state.fork.next()));
+            }
+        }
+        if candidates.is_empty() {
+            return candidates;
+        }
+        anchors.extend(&tips);
+        let graph = VersionGraph::new(self, &anchors);
+        anchors.extend(graph.bases(&tips, &BTreeSet::new()));
+        loop {
+            let needless = &graph.neutral_merges(&anchors) & &candidates;
+            // Without these merges, a superseded version that is no anchor may look like a base.
+            let bases = graph.bases(&tips, &needless);
+            if bases.is_subset(&anchors) {
+                return needless;
+            }
+            anchors.extend(bases);
+        }
+    }
+}
