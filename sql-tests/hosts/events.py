@@ -409,7 +409,8 @@ class History:
         elif kind == "checkpoint":
             db.executescript("SELECT maniac_checkpoint(); SELECT maniac_gc()")
         elif kind == "reset":
-            db.execute("SELECT maniac_reset(?)", [max(head(db) - self.random.randrange(6), 1)]).fetchall()
+            with contextlib.closing(shop(f"&at={max(head(db) - self.random.randrange(6), 1)}")) as past:
+                db.execute("SELECT maniac_reset(?)", [head(past)]).fetchall()
         elif kind == "fast-forward":
             db.execute("SELECT maniac_branch_create(?)", [name]).fetchall()
             with contextlib.closing(shop(f"&branch={name}")) as branch:

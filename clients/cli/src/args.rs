@@ -87,8 +87,8 @@ pub enum Command {
     /// Undo transactions and keep the later ones. A followed file changes only with --apply
     #[command(after_help = examples(&["revert app.db 42", "revert app.db 40..42 --table orders --apply", "revert shop.maniac 42 --dry-run"]))]
     Revert(Revert),
-    /// Give a branch the content of an earlier version, in a new version
-    #[command(after_help = examples(&["reset shop.maniac before-upgrade"]))]
+    /// Give a branch the content of another branch, a tag or an earlier version, in a new version
+    #[command(after_help = examples(&["reset shop.maniac before-upgrade", "reset shop.maniac main --branch preview"]))]
     Reset(Reset),
     /// Run a schema migration while the application keeps writing
     #[command(after_help = examples(&["migrate shop.maniac 0007_prices.sql", "migrate shop.maniac --rollback 0007_prices"]))]
@@ -515,6 +515,7 @@ pub struct Revert {
 #[derive(clap::Args)]
 pub struct Reset {
     pub store: PathBuf,
+    /// A branch, a tag, or a version or time of the branch that is reset
     pub version: String,
     /// The branch [default: main]
     #[arg(short, long)]

@@ -2,6 +2,7 @@
 
 mod branches_differ;
 mod clones;
+mod many_branches;
 mod merge_graphs;
 mod merge_options;
 mod migrations;

@@ -4,18 +4,17 @@
 
 use std::rc::Rc;
 
-use maniac_base::{PageSource, Version};
 use maniac_sqlite_format::{TableKind, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{Atomic, Branch, Cause, Vfs, edit_draft};
-use maniac_store::{Snapshot, VersionRef};
+use maniac_store::Snapshot;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use crate::apply::guard::SettingsGuard;
 use crate::check::Check;
 use crate::conflict::{Conflict, Policy};
-use crate::error::{MergeError, Result};
+use crate::error::Result;
 use crate::fast_forward::fast_forward;
 use crate::identity::alignment::OURS;
 use crate::identity::trace::Node;
@@ -41,18 +40,6 @@ pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) 
     maniac_connection::check_is_plain(&theirs)?;
     fast_forward(db, branch, &bases, &ours, &theirs, options)?
         .map_or_else(|| merge_rows(db, branch, source, options), Ok)
-}
-
-/// Gives the branch its earlier content again, and returns the new version.
-///
-/// # Errors
-/// `BadArgument` if the database was empty then, or `Host`.
-pub fn reset(db: &Connection, branch: &Branch, at: VersionRef) -> Result<Version> {
-    let target = branch.store.snapshot(branch.id, branch.store.refs().resolve(branch.id, at)?)?;
-    if target.page_count() == 0 {
-        return Err(MergeError::BadArgument("the database did not exist yet at that point; choose a later one".into()));
-    }
-    Ok(branch.lock(db, &|| !branch.vfs.is_interrupted(db))?.restore(&target)?)
 }
 
 /// Merges changes row by row.

@@ -2,10 +2,11 @@
 
 use maniac_merge::{Conflict, Merged, Options, Policy};
 use rusqlite::functions::Context;
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Result};
 use serde_json::{Value, json};
 
-use super::caller::{connection, optional, version_ref, with_own_transaction};
+use super::caller::{connection, optional, point, with_own_transaction};
 use crate::connection::{StoreVfs, schema_of, with_session};
 use crate::errors::{VfsResult, invalid_call, sql};
 
@@ -51,9 +52,11 @@ pub fn revert(context: &Context<'_>) -> Result<String> {
 }
 
 pub fn reset(context: &Context<'_>) -> Result<i64> {
-    let at =
-        version_ref(context.get_raw(0)).ok_or_else(|| invalid_call("argument 1 of maniac_reset cannot be NULL"))??;
-    with_own_transaction(context, "maniac_reset", |db, branch| Ok(maniac_merge::reset(db, &branch, at)?.0 as i64))
+    if context.get_raw(0) == ValueRef::Null {
+        return Err(invalid_call("argument 1 of maniac_reset cannot be NULL"));
+    }
+    let at = point(context, 0)?;
+    with_own_transaction(context, "maniac_reset", |db, branch| Ok(maniac_merge::reset(db, &branch, &at)?.0 as i64))
 }
 
 /// Makes `maniac_conflicts` list these conflicts.

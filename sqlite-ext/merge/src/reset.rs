@@ -1,0 +1,73 @@
+//! Gives a branch the content of another branch, of a tag, or of its own past.
+
+use maniac_base::{PageSource, Version};
+use maniac_connection::{check_is_plain, has_same_pages};
+use maniac_history::relations::Point;
+use maniac_sqlite_host::Branch;
+use maniac_store::{RESERVED_PREFIX, Snapshot, StoreError, VersionRef};
+use rusqlite::Connection;
+
+use crate::error::{MergeError, Result};
+
+/// Resets the branch that `db` has open, and returns its new version. A reset to another branch
+/// shares that branch's pages, and is recorded as a merge of it.
+///
+/// # Errors
+/// `BadArgument` if the target is unknown, ambiguous or empty, or is a version that the branch
+/// never had. Otherwise `Host`.
+pub fn reset(db: &Connection, branch: &Branch, to: &Point) -> Result<Version> {
+    let target = resolve(branch, to)?;
+    if target.page_count() == 0 {
+        return refuse("the database did not exist yet at that point; choose a later one".into());
+    }
+    let writer = branch.lock(db, &|| !branch.vfs.is_interrupted(db))?;
+    let head = writer.head();
+    if target.branch() == branch.id {
+        return Ok(writer.restore(&target)?);
+    }
+    check_is_plain(&target)?;
+    if head.includes(&target) && has_same_pages(head, &target)? {
+        return Ok(head.version());
+    }
+    Ok(writer.fast_forward(&target)?)
+}
+
+fn resolve(branch: &Branch, to: &Point) -> Result<Snapshot> {
+    let text = match to {
+        Point::Version(version) => return resolve_version(branch, &version.to_string()),
+        Point::Text(text) => text,
+    };
+    if text.starts_with(RESERVED_PREFIX) {
+        return refuse(format!("\"{text}\" is reserved for migrations and clones"));
+    }
+    match branch.store.refs().branch(text) {
+        Err(StoreError::NoSuchBranch { .. }) => resolve_version(branch, text),
+        Ok(_) if resolve_version(branch, text).is_ok() => {
+            refuse(format!("\"{text}\" names a branch, and also a tag, version or time; rename the branch first"))
+        }
+        source => Ok(branch.store.newest_snapshot(source?.id)?.1),
+    }
+}
+
+/// Resolves a tag of any branch, or a version or time of this one.
+fn resolve_version(branch: &Branch, text: &str) -> Result<Snapshot> {
+    let (store, at) = (&branch.store, VersionRef::parse(text)?);
+    if let VersionRef::Tag(name) = &at {
+        return match store.refs().tags()?.into_iter().find(|tag| tag.name == *name) {
+            Some(tag) => Ok(store.snapshot(tag.branch, tag.version)?),
+            None => refuse(format!("there is no branch or tag \"{name}\"")),
+        };
+    }
+    match (store.refs().resolve(branch.id, at.clone())?, at) {
+        (own, VersionRef::Version(asked)) if own != asked => refuse(format!(
+            "branch \"{}\" never had version {asked}, and was at version {own} then; name that version, another \
+             branch or a tag",
+            store.refs().branch_by_id(branch.id)?.name
+        )),
+        (own, _) => Ok(store.snapshot(branch.id, own)?),
+    }
+}
+
+fn refuse<T>(reason: String) -> Result<T> {
+    Err(MergeError::BadArgument(reason))
+}
