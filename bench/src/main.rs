@@ -70,6 +70,7 @@ fn main() -> ExitCode {
         Some("follow") => script("follow.py"),
         Some("migrations") => script("migrations.py"),
         Some("clones") => script("clones.py"),
+        Some("branches") => script("branches.py"),
         Some("undo") => script("undo.py"),
         Some("memory") => script("memory.py"),
         Some("monitoring") => script("monitoring.py"),
