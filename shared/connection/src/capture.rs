@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, Version};
-use maniac_diff::{DiffError, Tracker, TrackerUpdate};
+use maniac_diff::{CommitTracker, DiffError, PageHints, TrackerUpdate};
 use maniac_store::{Payload, Snapshot, Transaction, TruncationCount};
 use parking_lot::Mutex;
 
@@ -47,14 +47,14 @@ struct CachedTracker {
     version: Version,
     /// The log's truncation count when the version was written. It detects a reused version number.
     truncations: TruncationCount,
-    tracker: Box<Tracker>,
+    tracker: Box<CommitTracker>,
 }
 
 /// A transaction's changes, and the tracker update to apply once they are logged.
 pub struct Captured {
     pub payload: Payload,
     /// `None` if readers will derive the changeset from the pages.
-    pub follow: Option<(Box<Tracker>, TrackerUpdate)>,
+    pub follow: Option<(Box<CommitTracker>, TrackerUpdate)>,
 }
 
 impl Capture {
@@ -63,6 +63,7 @@ impl Capture {
         &self,
         transaction: &Transaction,
         changed: &[PageNo],
+        hints: &mut PageHints,
         warn: fn(&str),
     ) -> Result<Captured, ConnectionError> {
         let base = transaction.base();
@@ -71,8 +72,8 @@ impl Capture {
             let payload = Payload { derived: true, ..Payload::default() };
             return Ok(Captured { payload, follow: None });
         }
-        let captured = tracker_at(base, cached).and_then(|tracker| {
-            tracker.capture_compact(&transaction.before(), transaction, changed).map(|captured| (tracker, captured))
+        let captured = tracker_at(base, cached).and_then(|mut tracker| {
+            tracker.capture(&transaction.before(), transaction, changed, hints).map(|captured| (tracker, captured))
         });
         let (tracker, (captured, references)) = match captured {
             Ok(captured) => captured,
@@ -100,7 +101,7 @@ impl Capture {
     /// Advances the cached tracker to a version that has been logged.
     pub fn follow(
         &self,
-        follow: Option<(Box<Tracker>, TrackerUpdate)>,
+        follow: Option<(Box<CommitTracker>, TrackerUpdate)>,
         version: Version,
         truncations: TruncationCount,
     ) {
@@ -115,24 +116,21 @@ impl Capture {
 /// rows can exceed it while writing few pages.
 const MAX_CHANGES: usize = 64 << 20;
 
-/// If more pages than this have changed, the tracker is rebuilt instead of advanced.
-const MAX_ADVANCE_PAGES: usize = 1024;
-
 /// Returns a tracker for `base`: the cached one, advanced over the commits of other processes, or a
 /// new one.
-fn tracker_at(base: &Snapshot, cached: Option<CachedTracker>) -> Result<Box<Tracker>, DiffError> {
+fn tracker_at(base: &Snapshot, cached: Option<CachedTracker>) -> Result<Box<CommitTracker>, DiffError> {
     if let Some(CachedTracker { version, mut tracker, .. }) = cached {
         if version == base.version() {
             return Ok(tracker);
         }
-        if let Ok(from) = base.store().local_snapshot(base.branch(), version)
+        // A new tracker is cheaper than reading the log from before the newest checkpoint.
+        if base.store().recent_commit_time(version).is_some()
+            && let Ok(from) = base.store().local_snapshot(base.branch(), version)
             && let Ok(pages) = from.differing_pages(base)
-            && pages.len() <= MAX_ADVANCE_PAGES
-            && let Ok((captured, _)) = tracker.capture_compact(&from, base, &pages)
+            && tracker.catch_up(&from, base, &pages).is_ok()
         {
-            tracker.advance(captured.update);
             return Ok(tracker);
         }
     }
-    Tracker::new(base).map(Box::new)
+    CommitTracker::new(base).map(Box::new)
 }

@@ -108,7 +108,7 @@ impl Database {
     }
 
     /// Returns the changed pages and rows, or `None` if the transaction was rolled back.
-    fn prepare(&self, writing: &mut Writing) -> Result<Option<(Vec<PageNo>, Captured)>, ConnectionError> {
+    fn prepare(&mut self, writing: &mut Writing) -> Result<Option<(Vec<PageNo>, Captured)>, ConnectionError> {
         let Writing { transaction, write_state, .. } = writing;
         // SQLite truncates a file only after the commit, so its rollback assumes that the pages
         // after the new end still exist.
@@ -128,7 +128,7 @@ impl Database {
         if rolled_back || transaction.is_empty() {
             return Ok(None);
         }
-        let mut captured = self.capture.decode(transaction, &changed, self.process.warn)?;
+        let mut captured = self.capture.decode(transaction, &changed, &mut self.hints, self.process.warn)?;
         captured.payload.merged = self.merged;
         Ok(Some((changed, captured)))
     }

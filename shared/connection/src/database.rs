@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
+use maniac_diff::PageHints;
 use maniac_store::{Durability, QueueTicket, Store, Transaction};
 
 use crate::bytes;
@@ -34,6 +35,7 @@ pub struct Database {
     pub(crate) committer: Arc<dyn Committer>,
     pub(crate) view: View,
     pub(crate) capture: Arc<Capture>,
+    pub(crate) hints: PageHints,
     read_only: bool,
     pub(crate) durability: Durability,
     /// The source branch and version, if the next commit is a merge.
@@ -67,6 +69,7 @@ impl Database {
             committer,
             durability: Durability::Full,
             merged: None,
+            hints: PageHints::default(),
             journalled: Journalled::default(),
             reread: false,
             state: State::Unlocked(None),
@@ -214,6 +217,11 @@ impl Database {
             None => bytes::read(&self.view.newest()?, out, offset),
         };
         let whole = whole.map_err(ConnectionError::from).inspect_err(|error| self.view.note_failure(error))?;
+        if !self.read_only
+            && let Some(pages) = self.state.pages()?
+        {
+            record_read(&mut self.hints, pages, out, offset);
+        }
         if offset == page_one::CHANGE_COUNTER as u64 && out.len() == 16 && mem::take(&mut self.reread) {
             // SQLite validates its cache against the change counter, so an altered value
             // invalidates the cache.
@@ -239,6 +247,7 @@ impl Database {
                 return Ok(self.transaction()?.write(PageNo(page), &bytes)?);
             }
         }
+        self.hints.record_write(PageNo(page), bytes);
         Ok(self.transaction()?.write(PageNo(page), bytes)?)
     }
 
@@ -287,5 +296,13 @@ impl Database {
         let (state, outcome) = transition(state, self);
         self.state = state;
         outcome
+    }
+}
+
+/// Records a read that begins at a page. SQLite may read only the start of an overflow page.
+fn record_read(hints: &mut PageHints, pages: &dyn PageSource, bytes: &[u8], offset: u64) {
+    let page_size = pages.page_size() as u64;
+    if offset.checked_rem(page_size) == Some(0) {
+        hints.record_read(PageNo((offset / page_size + 1) as u32), bytes);
     }
 }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, PageSource};
+use maniac_diff::PageHints;
 use maniac_disk::Access;
 use maniac_disk::os::blocked_bits;
 use maniac_store::{Commit, Durability, Store, Transaction, WriteLock};
@@ -168,7 +169,8 @@ impl PageWriter {
         }
         transaction.write(PageNo(1), &first)?;
         let changed = transaction.changed()?;
-        let Captured { mut payload, mut follow } = self.capture.decode(transaction, &changed, warn)?;
+        let Captured { mut payload, mut follow } =
+            self.capture.decode(transaction, &changed, &mut PageHints::default(), warn)?;
         payload.is_resync = is_resync;
         let _claim = transaction.base().store().space_guard().admit_commit(transaction, &mut payload)?;
         let commit = Commit { transaction, lock: &self.lock, changed: &changed, payload: &payload };

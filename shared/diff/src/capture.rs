@@ -11,6 +11,7 @@ use crate::DiffError;
 use crate::extent::Side;
 use crate::leaves;
 use crate::overflow::{Chains, OverflowMap, explain_by_freelist, owner_by_ptrmap};
+use crate::page_hints::PageHints;
 use crate::page_map::MapDelta;
 use crate::references::RowReferences;
 use crate::row_counts::RowCounts;
@@ -47,7 +48,24 @@ struct Capture<'a, 's> {
     /// The schema of the new snapshot, if the caller already has it.
     newer: Option<Arc<TrackedSchema>>,
     touched: Touched,
+    hints: Option<&'a mut PageHints>,
     chains: Chains,
+}
+
+/// The optional inputs and outputs of a capture.
+#[derive(Default)]
+pub(crate) struct Options<'a> {
+    pub filter: Option<TableVisitor<'a>>,
+    /// A tracker of the new snapshot, which supplies its schema.
+    pub newer: Option<&'a Tracker>,
+    pub references: Option<&'a mut RowReferences>,
+    pub hints: Option<&'a mut PageHints>,
+}
+
+impl<'a> Options<'a> {
+    fn visiting(visitor: TableVisitor<'a>) -> Self {
+        Options { filter: Some(visitor), ..Options::default() }
+    }
 }
 
 impl Tracker {
@@ -59,27 +77,7 @@ impl Tracker {
     /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt.
     /// [`DiffError::OutOfSync`] if `old` does not have the tracker's page count.
     pub fn capture(&self, old: &dyn PageSource, new: &dyn PageSource, dirty: &[PageNo]) -> Result<Captured, DiffError> {
-        self.capture_for(old, new, dirty, None, None, None)
-    }
-
-    /// Captures like [`Tracker::capture`], but does not read large values. If the schema is
-    /// unchanged and a changed row has overflow pages, it returns references to all changed rows,
-    /// and the changeset is empty.
-    ///
-    /// # Errors
-    /// See [`Tracker::capture`].
-    pub fn capture_compact(
-        &self,
-        old: &dyn PageSource,
-        new: &dyn PageSource,
-        dirty: &[PageNo],
-    ) -> Result<(Captured, Option<RowReferences>), DiffError> {
-        let mut references = RowReferences::default();
-        let captured = self.capture_for(old, new, dirty, None, None, Some(&mut references))?;
-        Ok(match references.has_overflow() {
-            true => (Captured { changeset: Vec::new(), ..captured }, Some(references)),
-            false => (captured, None),
-        })
+        self.capture_for(old, new, dirty, Options::default())
     }
 
     /// Captures like [`Tracker::capture`], but omits the rows of tables that `filter` rejects.
@@ -93,7 +91,7 @@ impl Tracker {
         dirty: &[PageNo],
         filter: TableFilter<'_>,
     ) -> Result<Captured, DiffError> {
-        self.capture_for(old, new, dirty, Some(&mut |pages| Ok(filter(pages.table, pages.extent()?))), None, None)
+        self.capture_for(old, new, dirty, Options::visiting(&mut |pages| Ok(filter(pages.table, pages.extent()?))))
     }
 
     /// Compares like [`Tracker::capture`], but keeps only the positions of changed rows. Returns
@@ -115,7 +113,7 @@ impl Tracker {
             }
             Ok(false)
         };
-        Ok((self.capture_for(old, new, dirty, Some(visitor), None, None)?.schema, rows))
+        Ok((self.capture_for(old, new, dirty, Options::visiting(visitor))?.schema, rows))
     }
 
     /// Estimates the changed rows of each table from the interior pages and a sample of the leaves.
@@ -142,7 +140,7 @@ impl Tracker {
         // Finding the owners of the other pages would read every changed leaf.
         let is_known = |page: &PageNo| self.map.parent(*page).is_some() || self.schema_chains.owner(*page).is_some();
         let dirty: Vec<_> = dirty.iter().copied().filter(|page| page.0 > self.page_count() || is_known(page)).collect();
-        self.capture_for(old, new, &dirty, Some(visitor), None, None)?;
+        self.capture_for(old, new, &dirty, Options::visiting(visitor))?;
         Ok(counts)
     }
 
@@ -154,17 +152,15 @@ impl Tracker {
         dirty: &[PageNo],
         newer: &Tracker,
     ) -> Result<Captured, DiffError> {
-        self.capture_for(old, new, dirty, None, Some(newer), None)
+        self.capture_for(old, new, dirty, Options { newer: Some(newer), ..Options::default() })
     }
 
-    fn capture_for(
+    pub(crate) fn capture_for(
         &self,
         old: &dyn PageSource,
         new: &dyn PageSource,
         dirty: &[PageNo],
-        filter: Option<TableVisitor<'_>>,
-        newer: Option<&Tracker>,
-        mut references: Option<&mut RowReferences>,
+        Options { filter, newer, mut references, hints }: Options<'_>,
     ) -> Result<Captured, DiffError> {
         if old.page_count() != self.page_count() {
             return Err(DiffError::OutOfSync { expected: self.page_count(), found: old.page_count() });
@@ -183,7 +179,8 @@ impl Tracker {
             let touched = Touched::new(&self.map, dirty);
             let chains = Chains { dirty: touched.dirty().collect(), ..Chains::default() };
             let newer = newer.map(|newer| newer.schema.clone());
-            return Capture { tracker: self, old: old_db, new: new_db, newer, touched, chains }.run(filter, references);
+            return Capture { tracker: self, old: old_db, new: new_db, newer, touched, hints, chains }
+                .run(filter, references);
         }
         if self.is_partial {
             return Err(DiffError::BeyondPart);
@@ -209,7 +206,7 @@ impl Tracker {
     }
 }
 
-fn same_geometry(old: &Database<'_>, new: &Database<'_>) -> bool {
+pub(crate) fn same_geometry(old: &Database<'_>, new: &Database<'_>) -> bool {
     let (old, new) = (old.header(), new.header());
     (old.page_size, old.usable, old.auto_vacuum, old.encoding)
         == (new.page_size, new.usable, new.auto_vacuum, new.encoding)
@@ -225,7 +222,7 @@ pub fn changed_rows(schema: &[u8]) -> Vec<i64> {
 }
 
 /// Returns true if the part of `sqlite_schema` on page 1 is unchanged.
-fn same_schema_page(old: &Database<'_>, new: &Database<'_>) -> Result<bool, DiffError> {
+pub(crate) fn same_schema_page(old: &Database<'_>, new: &Database<'_>) -> Result<bool, DiffError> {
     let first = PageNo(1);
     if new.source().changed_bytes(first).end <= HEADER_LEN {
         return Ok(true);
@@ -405,19 +402,35 @@ impl Capture<'_, '_> {
                 unknown.remove(page);
             }
         }
-        let chains = &self.chains;
+        let chains = &mut self.chains;
         let segments = || std::iter::once(schema_tree).chain(trees.iter().map(|tree| &tree.diff));
         for diff in segments() {
             chains.explain_by_cells(self.new, &diff.new, true, &mut unknown).map_err(DiffError::New)?;
         }
-        explain_by_freelist(self.new, &mut unknown).map_err(DiffError::New)?;
+        let mut owners = Vec::new();
+        if let Some(hints) = &mut self.hints {
+            // The pages that the transaction has freed are at the start of the freelist.
+            explain_by_freelist(self.new, &mut unknown, |trunk| self.touched.is_dirty(trunk))
+                .map_err(DiffError::New)?;
+            while let Some(&page) = unknown.iter().next()
+                && let Some((owner, chain)) =
+                    hints.find_owner(&self.tracker.map, self.old, page).map_err(DiffError::Old)?
+            {
+                owners.push(owner);
+                chains.dirty.insert(chain[0]);
+                chain.iter().for_each(|page| _ = unknown.remove(page));
+            }
+        }
+        explain_by_freelist(self.new, &mut unknown, |_| true).map_err(DiffError::New)?;
         let unexplained = unknown.clone();
         for diff in segments() {
             chains.explain_by_cells(self.new, &diff.new, false, &mut unknown).map_err(DiffError::New)?;
         }
         self.chains.unexplained = unexplained;
+        if !unknown.is_empty() && !self.tracker.map.is_complete() {
+            return Err(DiffError::BeyondPart);
+        }
         let mut old_chains = None;
-        let mut owners = Vec::new();
         for page in unknown {
             if self.old.header().auto_vacuum {
                 owners.extend(owner_by_ptrmap(self.old, page).map_err(DiffError::Old)?);

@@ -23,7 +23,7 @@ pub enum DiffError {
         found: u32,
     },
 
-    /// The comparison needs more than the tables that a partial tracker covers.
+    /// The comparison needs more than the tables or pages that the tracker covers.
     #[error("the snapshots differ outside the tables selected for comparison")]
     BeyondPart,
 }

@@ -16,12 +16,14 @@
 
 mod capture;
 mod cell_list;
+mod commit_tracker;
 mod encode;
 mod error;
 mod extent;
 mod leaves;
 mod output;
 mod overflow;
+mod page_hints;
 mod page_map;
 mod readable;
 mod references;
@@ -40,8 +42,10 @@ mod tree_diff;
 mod trim;
 
 pub use capture::changed_rows;
+pub use commit_tracker::CommitTracker;
 pub use error::DiffError;
 pub use extent::Extent;
+pub use page_hints::PageHints;
 pub use readable::{Readable, Trees, UnreadableTable};
 pub use references::{RowReferences, referenced_tables};
 pub use resolve::{count_references, resolve_filtered, resolve_references};

@@ -8,9 +8,9 @@
 //! - An overflow page of a cell on a dirty page: that cell is compared anyway.
 //! - An overflow page of a cell on a clean page: the clean page must be treated as dirty.
 //!
-//! The last case requires finding the owner. An auto-vacuum database records it in its pointer
-//! maps. Otherwise all tables are scanned when the case first occurs, and the resulting
-//! `OverflowMap` is maintained from then on.
+//! The last case requires finding the owner. A commit finds it among the `PageHints`, and an
+//! auto-vacuum database records it in its pointer maps. Otherwise all tables are scanned when the
+//! case first occurs, and the resulting `OverflowMap` is maintained from then on.
 
 use maniac_base::PageNo;
 use maniac_sqlite_format::{Cell, Database, FormatError, PtrmapKind, chain};
@@ -104,13 +104,17 @@ impl Chains {
 }
 
 /// Removes the freelist's pages from `left`. Each trunk page holds the number of the next trunk, a
-/// count, and that many page numbers.
-pub(crate) fn explain_by_freelist(db: &Database<'_>, left: &mut FxHashSet<PageNo>) -> Result<(), FormatError> {
+/// count, and that many page numbers. The search ends at the first trunk that is not wanted.
+pub(crate) fn explain_by_freelist(
+    db: &Database<'_>,
+    left: &mut FxHashSet<PageNo>,
+    is_wanted: impl Fn(PageNo) -> bool,
+) -> Result<(), FormatError> {
     let header = db.header();
     let mut next = PageNo(header.freelist_trunk);
     let mut from = (PageNo(1), 32);
     let mut trunks = 0;
-    while next.0 != 0 && !left.is_empty() {
+    while next.0 != 0 && !left.is_empty() && is_wanted(next) {
         trunks += 1;
         if trunks > header.freelist_count {
             return Err(FormatError::malformed(from.0, from.1, "the freelist is longer than the header says"));

@@ -1,7 +1,8 @@
 //! Maps each b-tree page to its parent, and thereby to its b-tree.
 
 use maniac_base::PageNo;
-use maniac_sqlite_format::{Database, FormatError, tree_pages};
+use maniac_sqlite_format::{Database, FormatError, Schema, tree_pages};
+use rustc_hash::FxHashSet;
 
 /// Marks a page outside all b-trees: an overflow, free or pointer map page.
 const NONE: u32 = 0;
@@ -11,9 +12,14 @@ const ROOT: u32 = u32::MAX;
 const MAX_DEPTH: usize = 20;
 
 /// The parent of each page, indexed by page number.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+///
+/// The map has the roots, all pages of `sqlite_schema`, and the children of each expanded page.
+/// Unless it is complete, a page without a parent may still belong to a b-tree.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct PageMap {
     parents: Vec<u32>,
+    expanded: FxHashSet<PageNo>,
+    is_incomplete: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,36 +37,101 @@ pub(crate) struct MapDelta {
 }
 
 impl PageMap {
-    /// Maps the b-trees with the given roots by reading their interior pages.
-    pub fn build(db: &Database<'_>, roots: impl Iterator<Item = PageNo>) -> Result<PageMap, FormatError> {
+    /// Maps all b-trees of a schema by reading their interior pages.
+    pub fn build(db: &Database<'_>, schema: &Schema) -> Result<PageMap, FormatError> {
         let mut map = PageMap::empty(db);
-        for root in roots {
+        for root in std::iter::once(PageNo(1)).chain(schema.roots()) {
             map.add(db, root).map_err(|(error, _)| error)?;
         }
         Ok(map)
     }
 
+    /// Maps `sqlite_schema`, and only the roots of the other b-trees.
+    pub fn of_roots(db: &Database<'_>, schema: &Schema) -> Result<PageMap, FormatError> {
+        let mut map = PageMap { is_incomplete: true, ..PageMap::empty(db) };
+        map.add(db, PageNo(1)).map_err(|(error, _)| error)?;
+        schema.roots().try_for_each(|root| map.insert(root, root))?;
+        Ok(map)
+    }
+
     pub fn empty(db: &Database<'_>) -> PageMap {
-        PageMap { parents: vec![NONE; db.page_count() as usize + 1] }
+        PageMap { parents: vec![NONE; db.page_count() as usize + 1], ..PageMap::default() }
     }
 
     /// Adds the pages of a b-tree. After an error the map contains some of them. If the tree
     /// overlaps another one, the error includes that tree's root.
     pub fn add(&mut self, db: &Database<'_>, root: PageNo) -> Result<(), (FormatError, Option<PageNo>)> {
-        let mut overlaps = None;
+        let (mut overlaps, mut last_parent) = (None, None);
         let added = tree_pages(db, root, |page, parent| {
-            // Root page numbers come from `sqlite_schema` and cannot be trusted.
-            let beyond = || FormatError::malformed(parent, 0, "a tree's page lies beyond the end of the database");
-            let other = self.root_of(page);
-            let slot = self.parents.get_mut(page.0 as usize).ok_or_else(beyond)?;
-            if *slot != NONE {
-                overlaps = other.filter(|other| *other != root);
-                return Err(FormatError::malformed(parent, 0, "two pages refer to the same page"));
+            if last_parent.replace(parent) != Some(parent) {
+                self.expanded.insert(parent);
             }
-            *slot = if page == root { ROOT } else { parent.0 };
-            Ok(())
+            self.insert(page, parent).inspect_err(|_| overlaps = self.root_of(page).filter(|other| *other != root))
         });
         added.map_err(|error| (error, overlaps))
+    }
+
+    /// Adds a page, whose number cannot be trusted. A root is its own parent.
+    #[inline]
+    fn insert(&mut self, page: PageNo, parent: PageNo) -> Result<(), FormatError> {
+        let beyond = || FormatError::malformed(parent, 0, "a tree's page lies beyond the end of the database");
+        let slot = self.parents.get_mut(page.0 as usize).ok_or_else(beyond)?;
+        if *slot != NONE {
+            return Err(FormatError::malformed(parent, 0, "two pages refer to the same page"));
+        }
+        *slot = if page == parent { ROOT } else { parent.0 };
+        Ok(())
+    }
+
+    /// Maps the children of a page. Returns false if the page is unmapped or already expanded.
+    pub fn expand(&mut self, db: &Database<'_>, page: PageNo) -> Result<bool, FormatError> {
+        let is_new = self.parent(page).is_some() && self.expanded.insert(page);
+        if is_new {
+            db.tree_page(page, page, 0)?.children().try_for_each(|child| self.insert(child?, page))?;
+        }
+        Ok(is_new)
+    }
+
+    /// Forgets the descendants that the `dirty` pages have in `old`. The other entries stay valid,
+    /// because a page leaves its b-tree only through a change of one of its ancestors. The schema
+    /// must be unchanged.
+    pub fn invalidate(&mut self, old: &Database<'_>, dirty: &[PageNo], page_count: u32) -> Result<(), FormatError> {
+        let mut stale = Vec::from_iter(dirty.iter().copied().filter(|page| page.0 > 1 && self.expanded.remove(page)));
+        while let Some(page) = stale.pop() {
+            for child in old.tree_page(page, page, 0)?.children() {
+                let child = child?;
+                self.remove(child);
+                stale.extend(self.expanded.take(&child));
+            }
+        }
+        self.is_incomplete = true;
+        self.parents.resize(page_count as usize + 1, NONE);
+        Ok(())
+    }
+
+    fn remove(&mut self, page: PageNo) {
+        if let Some(slot) = self.parents.get_mut(page.0 as usize) {
+            *slot = NONE;
+        }
+    }
+
+    /// Returns true if every page of every b-tree is mapped.
+    pub fn is_complete(&self) -> bool {
+        !self.is_incomplete
+    }
+
+    /// Returns true if the children of an interior page are mapped.
+    pub fn is_expanded(&self, page: PageNo) -> bool {
+        self.is_complete() || self.expanded.contains(&page)
+    }
+
+    /// Returns true if this map has exactly the roots and the children of its expanded pages.
+    pub fn agrees_with(&self, complete: &PageMap) -> bool {
+        let expected =
+            |&parent: &u32| if parent == ROOT || self.expanded.contains(&PageNo(parent)) { parent } else { NONE };
+        self.parents.iter().copied().eq(complete.parents.iter().map(expected))
+            && self.expanded.iter().all(|page| self.parent(*page).is_some())
+            && (self.is_incomplete || self.parents == complete.parents)
     }
 
     pub fn page_count(&self) -> u32 {
@@ -90,15 +161,17 @@ impl PageMap {
     pub fn apply(&mut self, delta: MapDelta, page_count: u32) {
         self.parents.resize(page_count as usize + 1, NONE);
         for page in delta.removed {
-            if let Some(slot) = self.parents.get_mut(page.0 as usize) {
-                *slot = NONE;
-            }
+            self.remove(page);
+            self.expanded.remove(&page);
         }
         for (page, parent) in delta.set {
             if let Some(slot) = self.parents.get_mut(page.0 as usize) {
                 *slot = match parent {
                     Parent::Root => ROOT,
-                    Parent::Page(parent) => parent.0,
+                    Parent::Page(parent) => {
+                        self.expanded.insert(parent);
+                        parent.0
+                    }
                 };
             }
         }

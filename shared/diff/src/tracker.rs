@@ -66,6 +66,9 @@ pub(crate) struct Step {
     pub schema_chains: OverflowMap,
 }
 
+/// Builds the page map with which a tracker starts.
+type MapPages = fn(&Database<'_>, &Schema) -> Result<PageMap, FormatError>;
+
 impl Tracker {
     /// Creates a tracker at a snapshot, which may be empty.
     ///
@@ -92,8 +95,12 @@ impl Tracker {
     }
 
     pub(crate) fn start(source: &dyn PageSource, selection: Selection) -> Result<Tracker, DiffError> {
+        Tracker::with_map(source, selection, PageMap::build)
+    }
+
+    pub(crate) fn with_map(source: &dyn PageSource, selection: Selection, map: MapPages) -> Result<Tracker, DiffError> {
         let tracker = match Database::open(source).map_err(DiffError::Old)? {
-            Some(db) => Tracker::build(&db, selection).map_err(DiffError::Old)?,
+            Some(db) => Tracker::build(&db, selection, map).map_err(DiffError::Old)?,
             None => Tracker {
                 map: PageMap::default(),
                 schema: Arc::new(TrackedSchema::none(selection)),
@@ -128,18 +135,22 @@ impl Tracker {
                     schema_chains.add(&db, &page.cell(index)?)?;
                 }
             }
-            Ok(Tracker { is_partial: true, ..Tracker::of(&db, schema, schema_chains)? })
+            Ok(Tracker { is_partial: true, ..Tracker::of(&db, schema, schema_chains, PageMap::build)? })
         };
         build().map_err(DiffError::Old)
     }
 
-    fn build(db: &Database<'_>, selection: Selection) -> Result<Tracker, FormatError> {
-        Tracker::of(db, TrackedSchema::read(db, selection)?, map_chains(db, [PageNo(1)])?)
+    fn build(db: &Database<'_>, selection: Selection, map: MapPages) -> Result<Tracker, FormatError> {
+        Tracker::of(db, TrackedSchema::read(db, selection)?, map_chains(db, [PageNo(1)])?, map)
     }
 
-    fn of(db: &Database<'_>, schema: TrackedSchema, schema_chains: OverflowMap) -> Result<Tracker, FormatError> {
-        let roots = std::iter::once(PageNo(1)).chain(schema.schema.roots());
-        let map = PageMap::build(db, roots)?;
+    fn of(
+        db: &Database<'_>,
+        schema: TrackedSchema,
+        schema_chains: OverflowMap,
+        map: MapPages,
+    ) -> Result<Tracker, FormatError> {
+        let map = map(db, &schema.schema)?;
         let header = Some(*db.header());
         Ok(Tracker { map, schema: Arc::new(schema), schema_chains, overflow: None, header, is_partial: false })
     }
@@ -188,7 +199,7 @@ impl Tracker {
             (Some(known), Some(db)) => known.covers(&map_chains(&db, fresh.schema.roots()).map_err(DiffError::Old)?),
             _ => true,
         };
-        Ok(self.map == fresh.map
+        Ok(self.map.agrees_with(&fresh.map)
             && self.schema.agrees_with(&fresh.schema)
             && self.schema_chains.covers(&fresh.schema_chains)
             && self.header.map(|header| header.auto_vacuum) == fresh.header.map(|header| header.auto_vacuum)

@@ -52,6 +52,8 @@ struct Walk<'a, 's, 'd> {
     result: TreeDiff,
     delta: &'d mut MapDelta,
     visits: u64,
+    /// True if the walk needed the children of a page that the map has not expanded.
+    is_beyond_map: bool,
 }
 
 impl<'s> TreeDiffer<'_, 's> {
@@ -70,6 +72,7 @@ impl<'s> TreeDiffer<'_, 's> {
             result: TreeDiff::default(),
             delta,
             visits: 0,
+            is_beyond_map: false,
         };
         if let (Some(root), Some(db)) = (new_root, self.new) {
             let fresh = old_root.is_none() || self.map.root_of(root) != old_root;
@@ -83,7 +86,7 @@ impl<'s> TreeDiffer<'_, 's> {
             let retained = old_root == new_root || walk.referenced.contains(&root);
             walk.older(db, root, retained, 0, false).map_err(DiffError::Old)?;
         }
-        Ok(walk.result)
+        if walk.is_beyond_map { Err(DiffError::BeyondPart) } else { Ok(walk.result) }
     }
 
     fn is_dirty(&self, page: PageNo) -> bool {
@@ -182,6 +185,10 @@ impl<'s> Walk<'_, 's, '_> {
         if page.kind().is_leaf() {
             self.result.old.push(Segment { page: no, cell: None });
             return Ok(true);
+        }
+        if !self.differ.map.is_expanded(no) {
+            self.is_beyond_map = true;
+            return Ok(false);
         }
         for i in 0..page.child_count() {
             let child = page.child(i)?;

@@ -9,6 +9,7 @@ use maniac_diff::{Captured, RowList, Tracker, count_references, diff, match_tabl
 use maniac_sqlite_format::{Database, Generated, Rows, Schema, Selection};
 use rusqlite::Connection;
 
+use crate::writer::HintedWriter;
 use crate::apply::apply;
 use crate::dump::{self, Dumps, TableDump, same_content};
 use crate::normal::{Entry, difference, entries, session_entries, show};
@@ -24,7 +25,7 @@ pub struct History {
     db: Connection,
     model: Model,
     pages: FilePages,
-    tracker: Tracker,
+    tracker: Tracker, writer: HintedWriter,
     /// What the current transaction did, for messages.
     log: Vec<String>,
     /// Changesets since the schema last changed, to be joined.
@@ -67,8 +68,7 @@ impl History {
         let tracker = Tracker::new(&pages).unwrap();
         let model = Model::new(page_size);
         let span = Span::from(&pages);
-        History {
-            rng,
+        History { writer: HintedWriter::new(!seed, &pages), rng,
             path,
             db,
             model,
@@ -285,7 +285,7 @@ impl History {
     }
 
     /// The row list and the row references give the same changeset as the capture.
-    fn check_references(&self, pages: &FilePages, dirty: &[PageNo], captured: &Captured) {
+    fn check_references(&mut self, pages: &FilePages, dirty: &[PageNo], captured: &Captured) {
         let (schema, mut rows) = self.tracker.list_rows(&self.pages, pages, dirty, None).unwrap();
         let counts: Vec<_> = rows.counts().map(|(table, count)| (table.to_owned(), count)).collect();
         let listed = Vec::from_iter(std::iter::from_fn(|| rows.next_piece(&self.pages, pages).unwrap())).concat();
@@ -293,16 +293,16 @@ impl History {
         let is_same = listed == captured.changeset
             || listed.len() >= RowList::PIECE_BYTES && entries(&listed) == entries(&captured.changeset);
         assert!(schema == captured.schema && is_same, "the row list differs\n{}", self.context());
-        let (compact, references) = self.tracker.capture_compact(&self.pages, pages, dirty).unwrap();
+        let (schema, changeset, references) = self.writer.commit(&self.pages, pages, dirty);
         let changeset = match references {
             Some(references) => {
                 let references = references.into_bytes();
                 assert_eq!(count_references(&self.pages, pages, &references).unwrap(), counts, "{}", self.context());
                 resolve_references(&self.pages, pages, &references).unwrap()
             }
-            None => compact.changeset,
+            None => changeset,
         };
-        assert!((&compact.schema, &changeset) == (&captured.schema, &captured.changeset), "{}", self.context());
+        assert!((&schema, &changeset) == (&captured.schema, &captured.changeset), "{}", self.context());
     }
 
     /// Comparing the two snapshots as a whole gives the same as the capture.

@@ -19,3 +19,4 @@ pub mod session;
 pub mod span;
 pub mod statements;
 pub mod values;
+mod writer;
