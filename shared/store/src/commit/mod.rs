@@ -11,6 +11,7 @@ pub mod pending;
 pub mod request;
 pub mod spill;
 pub mod tail_reader;
+mod time_slice;
 pub mod transaction;
 pub mod write_lock;
 pub mod write_queue;

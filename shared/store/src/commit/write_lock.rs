@@ -10,7 +10,7 @@ use maniac_log::{LockFile, LogError};
 use crate::commit::appender::Appender;
 use crate::commit::id::PendingCommit;
 use crate::commit::lease_wait::{LeaseAttempt, LeaseWait};
-use crate::commit::write_queue::{QueueTicket, Refusals, has_waiters, wake_next};
+use crate::commit::write_queue::{QueueTicket, Refusals, has_waiters};
 use crate::error::StoreError;
 use crate::lock::{pending, writer};
 use crate::snapshot::Snapshot;
@@ -26,6 +26,10 @@ pub struct WriteLock {
     branch: BranchId,
     file: Arc<LockFile>,
     held: Cell<bool>,
+    /// True from an acquisition until `release`, even after an early release.
+    is_in_transaction: bool,
+    /// True if the last commit shared its fsync or its replication, which a time slice would prevent.
+    was_released_early: Cell<bool>,
     /// True while the pending lock is shared, after an early release.
     pending: Cell<bool>,
     /// The snapshot that includes the last commit, taken at the early release.
@@ -51,6 +55,8 @@ impl WriteLock {
             branch,
             file,
             held: Cell::new(false),
+            is_in_transaction: false,
+            was_released_early: Cell::new(false),
             pending: Cell::new(false),
             handover_snapshot: Cell::default(),
             unconfirmed: Cell::default(),
@@ -81,7 +87,8 @@ impl WriteLock {
         self.store.check_process()?;
         if !self.held.get() && !self.ticket.must_wait() && self.file.try_lock(writer(self.branch))? {
             self.held.set(true);
-            self.refusals = self.ticket.acquired();
+            self.is_in_transaction = true;
+            self.refusals = self.ticket.acquired(!self.was_released_early.take());
         }
         if !self.held.get() {
             self.ticket.refused();
@@ -110,7 +117,10 @@ impl WriteLock {
         if self.held.take() && self.store.check_process().is_ok() {
             self.lease.set(None);
             self.file.unlock(writer(self.branch));
-            wake_next(&self.store, self.branch);
+            self.ticket.released();
+        }
+        if std::mem::take(&mut self.is_in_transaction) {
+            self.ticket.finished();
         }
     }
 
@@ -150,7 +160,9 @@ impl WriteLock {
             self.held.set(false);
             self.lease.set(None);
             self.file.unlock(writer(self.branch));
-            wake_next(&self.store, self.branch);
+            self.was_released_early.set(true);
+            self.ticket.leave();
+            self.ticket.released();
         }
     }
 

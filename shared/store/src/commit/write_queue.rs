@@ -7,7 +7,7 @@
 //!
 //! The queue is a table in the mapped `HEAD` file. It provides only fairness and prompt wake-ups;
 //! the write lock provides mutual exclusion. If a queued process dies, the others skip its slot
-//! once it is stale.
+//! once it is stale. A writer with a [`TimeSlice`] keeps its slot between its commits.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -18,6 +18,7 @@ use maniac_disk::Slot;
 use maniac_log::LockFile;
 use parking_lot::Mutex;
 
+use crate::commit::time_slice::{MAX_SLICE_NS, TimeSlice};
 use crate::lock::writer;
 use crate::store::Store;
 
@@ -37,10 +38,16 @@ const OUT: u32 = 5;
 /// The writer has long been polling without `xSleep`. It cannot be woken, so the lock is left free
 /// for its next attempt.
 const POLLING: u32 = 6;
+/// The writer has a time slice. It holds the lock, or is expected to take it again at once.
+const RETURNING: u32 = 7;
 
 /// The poll interval of the first waiter. Later waiters use the slow one.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The poll interval of the waiter after a time slice, whose writer may never return to wake it.
+const SLICE_POLL_INTERVAL: Duration = Duration::from_micros(500);
+/// A writer with a time slice that has not returned after this long has paused.
+const STALE_RETURNING_NS: u64 = 200_000;
 /// A sleeping writer that has not updated its slot for this long is dead or stopped.
 const STALE_ASLEEP_NS: u64 = 100_000_000;
 /// A woken writer that has not taken the lock after this long has given up.
@@ -65,6 +72,7 @@ pub struct QueueTicket {
     /// The end and the deadline of the last wait, in monotonic nanoseconds.
     woken: Mutex<Option<(u64, u64)>>,
     refusals: Mutex<Option<Refusals>>,
+    slice: Mutex<TimeSlice>,
 }
 
 /// The times of the first and the last failed attempt of a series, in monotonic nanoseconds.
@@ -89,6 +97,7 @@ impl QueueTicket {
             reservation: Mutex::default(),
             woken: Mutex::default(),
             refusals: Mutex::default(),
+            slice: Mutex::default(),
         }
     }
 
@@ -130,7 +139,16 @@ impl QueueTicket {
                 state = AWAKE;
                 break;
             }
-            head.sleep_in(slot, ASLEEP, left.min(if is_first { POLL_INTERVAL } else { SLOW_POLL_INTERVAL }));
+            let interval = if follows_slice(&self.store, self.branch, ticket) {
+                // Index that writer's commits now instead of under the lock, which reports any error.
+                let _ = self.store.refresh();
+                SLICE_POLL_INTERVAL
+            } else if is_first {
+                POLL_INTERVAL
+            } else {
+                SLOW_POLL_INTERVAL
+            };
+            head.sleep_in(slot, ASLEEP, left.min(interval));
         }
         if let Some(Reservation { slot, ticket }) = reservation {
             let slot = head.slot(slot);
@@ -174,11 +192,45 @@ impl QueueTicket {
         }
     }
 
-    /// Leaves the queue after taking the lock, and returns the series of attempts that this ends.
-    pub(crate) fn acquired(&self) -> Option<Refusals> {
-        let series = *self.refusals.lock();
-        self.leave();
+    /// Starts or continues a time slice after taking the lock, or else leaves the queue. Returns the
+    /// series of attempts that this ends.
+    pub(crate) fn acquired(&self, may_have_slice: bool) -> Option<Refusals> {
+        let series = self.refusals.lock().take();
+        let head = self.store.log().head();
+        match self.slot().filter(|_| may_have_slice).map(|slot| (slot, self.now())) {
+            Some((slot, now)) if self.slice.lock().acquired(now, head.queued()) => {
+                slot.since.store(now, SeqCst);
+                if slot.state.swap(RETURNING, SeqCst) != RETURNING {
+                    // The next waiter must switch to the short poll interval.
+                    wake_first(&self.store, self.branch, AWAKE, |other| !std::ptr::eq(other, slot));
+                }
+            }
+            _ => self.leave(),
+        }
         series
+    }
+
+    /// Wakes the next writer after a release of the lock, unless the time slice continues.
+    pub(crate) fn released(&self) {
+        if let Some(slot) = self.slot().filter(|slot| slot.state.load(SeqCst) == RETURNING) {
+            let now = self.now();
+            let is_running = self.slice.lock().is_running(now);
+            if is_running { slot.since.store(now, SeqCst) } else { self.leave() }
+        }
+        wake_first(&self.store, self.branch, GRANTED, |_| true);
+    }
+
+    /// Records the end of a write transaction, from which the writer's pause is measured.
+    pub(crate) fn finished(&self) {
+        if self.store.log().head().queued() > 0 {
+            self.slice.lock().released(self.now());
+        }
+    }
+
+    /// Returns the slot, unless another writer has reclaimed it.
+    fn slot(&self) -> Option<&Slot> {
+        let Reservation { slot, ticket } = (*self.reservation.lock())?;
+        Some(self.store.log().head().slot(slot)).filter(|slot| slot.ticket.load(SeqCst) == ticket)
     }
 
     /// Records that the lock was taken but could not be used, which continues `series`.
@@ -187,10 +239,16 @@ impl QueueTicket {
         self.refused();
     }
 
-    /// Returns true if another writer is ahead in the queue.
+    /// Records a request for the lock, and returns true if another writer is ahead in the queue.
     pub(crate) fn must_wait(&self) -> bool {
+        if self.store.log().head().queued() == 0 {
+            return false;
+        }
+        if self.slice.lock().requested(self.now()) {
+            self.leave();
+        }
         let ticket = self.reservation.lock().map_or(u64::MAX, |reservation| reservation.ticket);
-        self.store.log().head().queued() > 0 && is_anyone_ahead(&self.store, self.branch, ticket)
+        is_anyone_ahead(&self.store, self.branch, ticket)
     }
 
     fn enter(&self) -> Option<Reservation> {
@@ -231,6 +289,7 @@ impl QueueTicket {
     pub fn leave(&self) {
         *self.refusals.lock() = None;
         let Some(Reservation { slot, ticket }) = self.reservation.lock().take() else { return };
+        self.slice.lock().end();
         let head = self.store.log().head();
         let slot = head.slot(slot);
         if slot.ticket.compare_exchange(ticket, 0, SeqCst, SeqCst).is_ok() {
@@ -248,38 +307,58 @@ impl Drop for QueueTicket {
     }
 }
 
-/// Returns true if the slot belongs to a live writer that waits for this branch.
-fn is_waiting(slot: &Slot, branch: BranchId, now: u64) -> bool {
+/// Returns true if the slot belongs to a live writer that waits.
+fn is_waiting(slot: &Slot, now: u64) -> bool {
     let idle = now.saturating_sub(slot.since.load(SeqCst));
-    let fresh = match slot.state.load(SeqCst) {
+    match slot.state.load(SeqCst) {
         ASLEEP => idle < STALE_ASLEEP_NS,
         AWAKE | GRANTED => idle < STALE_AWAKE_NS,
         POLLING => idle < STALE_POLLING_NS,
+        RETURNING => idle < STALE_RETURNING_NS,
         _ => false,
-    };
-    fresh && slot.branch.load(SeqCst) == branch.0 && slot.ticket.load(SeqCst) != 0
+    }
+}
+
+/// Returns the slots of a branch that have an earlier ticket.
+fn ahead(store: &Store, branch: BranchId, ticket: u64) -> impl Iterator<Item = &Slot> {
+    let slots = store.log().head().slots().iter();
+    slots.filter(move |slot| (1..ticket).contains(&slot.ticket.load(SeqCst)) && slot.branch.load(SeqCst) == branch.0)
 }
 
 fn is_anyone_ahead(store: &Store, branch: BranchId, ticket: u64) -> bool {
     let now = store.disk().monotonic_ns();
-    store.log().head().slots().iter().any(|slot| slot.ticket.load(SeqCst) < ticket && is_waiting(slot, branch, now))
+    ahead(store, branch, ticket).any(|slot| is_waiting(slot, now))
 }
 
+/// Returns true if the only writer ahead has a time slice that may still be running.
+fn follows_slice(store: &Store, branch: BranchId, ticket: u64) -> bool {
+    let now = store.disk().monotonic_ns();
+    let has_slice = |slot: &Slot| {
+        slot.state.load(SeqCst) == RETURNING && now.saturating_sub(slot.since.load(SeqCst)) < MAX_SLICE_NS
+    };
+    ahead(store, branch, ticket).any(has_slice)
+        && ahead(store, branch, ticket).all(|slot| has_slice(slot) || !is_waiting(slot, now))
+}
+
+/// Returns true if a writer has requested the lock and waits for it.
 pub(crate) fn has_waiters(store: &Store, branch: BranchId) -> bool {
-    store.log().head().queued() > 0 && is_anyone_ahead(store, branch, u64::MAX)
+    store.log().head().queued() > 0 && {
+        let now = store.disk().monotonic_ns();
+        ahead(store, branch, u64::MAX).any(|slot| slot.state.load(SeqCst) != RETURNING && is_waiting(slot, now))
+    }
 }
 
-/// Wakes the first waiter after the write lock of a branch has been released.
-pub(crate) fn wake_next(store: &Store, branch: BranchId) {
+/// Wakes the first of the selected waiters, and gives its slot a new state.
+fn wake_first(store: &Store, branch: BranchId, state: u32, is_selected: impl Fn(&Slot) -> bool) {
     let head = store.log().head();
     if head.queued() == 0 {
         return;
     }
     let now = store.disk().monotonic_ns();
-    let waiting = head.slots().iter().filter(|slot| is_waiting(slot, branch, now));
+    let waiting = ahead(store, branch, u64::MAX).filter(|slot| is_waiting(slot, now) && is_selected(slot));
     let Some(next) = waiting.min_by_key(|slot| slot.ticket.load(SeqCst)) else { return };
     // A waiter that is not asleep retries on its own.
-    if next.state.compare_exchange(ASLEEP, GRANTED, SeqCst, SeqCst).is_ok() {
+    if next.state.compare_exchange(ASLEEP, state, SeqCst, SeqCst).is_ok() {
         next.since.store(now, SeqCst);
         head.wake(next);
     }

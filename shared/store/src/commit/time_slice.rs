@@ -1,0 +1,85 @@
+//! Decides when a writer keeps its place at the front of the write queue between two commits.
+//!
+//! Passing the lock to another process costs several commits: a context switch, and caches that
+//! are stale. A writer that commits in a loop therefore gets a time slice. A writer that pauses
+//! gets none, because the lock would be idle meanwhile. Times are monotonic nanoseconds.
+
+/// A writer that requests the lock within this time of releasing it has returned promptly.
+const PROMPT_NS: u64 = 100_000;
+/// The prompt returns that earn time slices, and that one pause cancels. They outweigh the time for
+/// which the lock is idle when the writer does not return.
+const MIN_CREDIT: u32 = 16;
+const MAX_CREDIT: u32 = 4 * MIN_CREDIT;
+/// The longest time slice.
+pub(super) const MAX_SLICE_NS: u64 = 4_000_000;
+/// The slices of all queued writers together last at most this long.
+const MAX_ROUND_NS: u64 = 32_000_000;
+
+/// One writer's history of returns, and its current slice.
+#[derive(Default)]
+pub(super) struct TimeSlice {
+    credit: u32,
+    released: Option<u64>,
+    end: Option<u64>,
+}
+
+impl TimeSlice {
+    /// Records the end of a write transaction.
+    pub fn released(&mut self, now: u64) {
+        self.released = Some(now);
+    }
+
+    /// Records a request for the lock. Returns true if a pause has ended a slice.
+    pub fn requested(&mut self, now: u64) -> bool {
+        let Some(released) = self.released.take() else { return false };
+        let is_prompt = now - released < PROMPT_NS;
+        self.credit = if is_prompt { MAX_CREDIT.min(self.credit + 1) } else { self.credit.saturating_sub(MIN_CREDIT) };
+        self.end.take_if(|_| !is_prompt).is_some()
+    }
+
+    /// Starts a slice if the writer has earned one. Returns false if none is running.
+    pub fn acquired(&mut self, now: u64, queued: u32) -> bool {
+        if self.end.is_none() && self.credit >= MIN_CREDIT {
+            self.end = Some(now + MAX_SLICE_NS.min(MAX_ROUND_NS / u64::from(queued.max(1))));
+        }
+        self.is_running(now)
+    }
+
+    pub fn is_running(&self, now: u64) -> bool {
+        self.end.is_some_and(|end| now < end)
+    }
+
+    pub fn end(&mut self) {
+        self.end = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many of 1,000 commits leave the lock idle, and how many run in a slice.
+    fn run(commits_between_pauses: u64) -> (u32, u32) {
+        let (mut slice, mut now, mut counts) = (TimeSlice::default(), 0, (0, 0));
+        for commit in 1..=1000 {
+            counts.0 += u32::from(slice.requested(now));
+            counts.1 += u32::from(slice.acquired(now, 8));
+            slice.released(now);
+            now += if commit % commits_between_pauses == 0 { PROMPT_NS } else { 1 };
+        }
+        counts
+    }
+
+    #[test]
+    fn only_long_series_of_commits_earn_a_slice() {
+        assert_eq!([1, 2, 16, 100, 1000].map(run), [(0, 0), (0, 0), (0, 0), (9, 984), (0, 984)]);
+    }
+
+    #[test]
+    fn a_slice_is_shorter_in_a_longer_queue_and_is_not_extended() {
+        for (queued, length) in [(2, 4_000_000), (8, 4_000_000), (64, 500_000)] {
+            let mut slice = TimeSlice { credit: MAX_CREDIT, ..TimeSlice::default() };
+            assert_eq!([0, length - 1, length].map(|now| slice.acquired(now, queued)), [true, true, false]);
+        }
+    }
+}
