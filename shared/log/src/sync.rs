@@ -1,6 +1,6 @@
 //! Group commit, and the background flush for commits that do not wait for an fsync.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ pub struct Syncer {
     /// The handle for `LockName::Sync`, opened on first use.
     lock: OnceLock<LockFile>,
     state: Mutex<SyncState>,
+    /// See [`Log::sync_time`](crate::Log::sync_time). It guards no other memory.
+    sync_ns: AtomicU64,
     /// Signalled when `SyncState::running` becomes false.
     done: Condvar,
     /// The cached active segment. After a truncation, its name may belong to another file.
@@ -48,6 +50,7 @@ impl Syncer {
             head,
             lock: OnceLock::new(),
             state: Mutex::default(),
+            sync_ns: AtomicU64::new(u64::MAX),
             done: Condvar::default(),
             active: Mutex::default(),
         }
@@ -120,6 +123,10 @@ impl Syncer {
         Ok(())
     }
 
+    pub fn sync_time(&self) -> Duration {
+        Duration::from_nanos(self.sync_ns.load(Ordering::Relaxed))
+    }
+
     pub fn cannot_sync(&self) -> LogError {
         let reason = std::io::Error::other("an fsync of the log has failed; the next transaction tries again");
         LogError::io(self.files.path(), "make the log durable")(reason)
@@ -160,7 +167,10 @@ impl Syncer {
         let written = self.head.written();
         self.head.begin_sync(written);
         let segment = self.active_segment()?;
+        let started = self.files.disk().monotonic_ns();
         self.sync_segment(&segment)?;
+        let (took, known) = (self.files.disk().monotonic_ns() - started, self.sync_ns.load(Ordering::Relaxed));
+        self.sync_ns.store(took.min(known.saturating_add(known / 8 + 1)), Ordering::Relaxed);
         // A failed fsync in another process may have marked these pages clean.
         if !self.head.sync_has_failed() {
             self.head.set_durable(written);

@@ -6,6 +6,7 @@ pub(crate) mod suspend;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use maniac_base::{StoreId, Version};
 use maniac_crypto::DataKeys;
@@ -170,6 +171,12 @@ impl Log {
     /// Returns the state that all processes share.
     pub fn head(&self) -> &Head {
         &self.head
+    }
+
+    /// Estimates the duration of an fsync from those of this process. It rises by at most an eighth
+    /// at a time, which hides delays of the scheduler. Before the first fsync, it is very large.
+    pub fn sync_time(&self) -> Duration {
+        self.syncer.sync_time()
     }
 
     /// Returns the current truncation count.

@@ -4,6 +4,8 @@
 //! are stale. A writer that commits in a loop therefore gets a time slice. A writer that pauses
 //! gets none, because the lock would be idle meanwhile. Times are monotonic nanoseconds.
 
+use std::time::Duration;
+
 /// A writer that requests the lock within this time of releasing it has returned promptly.
 const PROMPT_NS: u64 = 100_000;
 /// The prompt returns that earn time slices, and that one pause cancels. They outweigh the time for
@@ -11,9 +13,11 @@ const PROMPT_NS: u64 = 100_000;
 const MIN_CREDIT: u32 = 16;
 const MAX_CREDIT: u32 = 4 * MIN_CREDIT;
 /// The longest time slice.
-pub(super) const MAX_SLICE_NS: u64 = 4_000_000;
+pub(super) const MAX_SLICE_NS: u64 = 8_000_000;
 /// The slices of all queued writers together last at most this long.
-const MAX_ROUND_NS: u64 = 32_000_000;
+const MAX_ROUND_NS: u64 = 64_000_000;
+/// A slower fsync is always shared with other writers.
+const MAX_SYNC_NS: u64 = 250_000;
 
 /// One writer's history of returns, and its current slice.
 #[derive(Default)]
@@ -21,12 +25,16 @@ pub(super) struct TimeSlice {
     credit: u32,
     released: Option<u64>,
     end: Option<u64>,
+    start: u64,
+    /// The transactions that have ended in the current slice.
+    transactions: u32,
 }
 
 impl TimeSlice {
     /// Records the end of a write transaction.
     pub fn released(&mut self, now: u64) {
         self.released = Some(now);
+        self.transactions = self.transactions.saturating_add(1);
     }
 
     /// Records a request for the lock. Returns true if a pause has ended a slice.
@@ -40,6 +48,7 @@ impl TimeSlice {
     /// Starts a slice if the writer has earned one. Returns false if none is running.
     pub fn acquired(&mut self, now: u64, queued: u32) -> bool {
         if self.end.is_none() && self.credit >= MIN_CREDIT {
+            (self.start, self.transactions) = (now, 0);
             self.end = Some(now + MAX_SLICE_NS.min(MAX_ROUND_NS / u64::from(queued.max(1))));
         }
         self.is_running(now)
@@ -47,6 +56,16 @@ impl TimeSlice {
 
     pub fn is_running(&self, now: u64) -> bool {
         self.end.is_some_and(|end| now < end)
+    }
+
+    pub fn is_first_transaction(&self) -> bool {
+        self.transactions == 0
+    }
+
+    /// Returns true if the writer should keep the lock during an fsync, because sharing it would take
+    /// longer. The first transaction of a slice shows what the next writer would need.
+    pub fn includes_sync(&self, now: u64, sync: Duration) -> bool {
+        self.is_running(now) && sync < Duration::from_nanos(MAX_SYNC_NS.min(now - self.start))
     }
 
     pub fn end(&mut self) {
@@ -76,8 +95,19 @@ mod tests {
     }
 
     #[test]
+    fn an_fsync_is_shared_unless_it_is_faster_than_a_change_of_writers() {
+        let mut slice = TimeSlice { credit: MAX_CREDIT, ..TimeSlice::default() };
+        assert!(slice.acquired(0, 2));
+        for (transaction_us, sync_us, is_kept) in
+            [(150, 100, true), (50, 100, false), (2000, 1000, false), (9000, 1, false)]
+        {
+            assert_eq!(slice.includes_sync(transaction_us * 1000, Duration::from_micros(sync_us)), is_kept);
+        }
+    }
+
+    #[test]
     fn a_slice_is_shorter_in_a_longer_queue_and_is_not_extended() {
-        for (queued, length) in [(2, 4_000_000), (8, 4_000_000), (64, 500_000)] {
+        for (queued, length) in [(2, 8_000_000), (8, 8_000_000), (64, 1_000_000)] {
             let mut slice = TimeSlice { credit: MAX_CREDIT, ..TimeSlice::default() };
             assert_eq!([0, length - 1, length].map(|now| slice.acquired(now, queued)), [true, true, false]);
         }

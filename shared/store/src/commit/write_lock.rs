@@ -28,8 +28,7 @@ pub struct WriteLock {
     held: Cell<bool>,
     /// True from an acquisition until `release`, even after an early release.
     is_in_transaction: bool,
-    /// True if the last commit shared its fsync or its replication, which a time slice would prevent.
-    was_released_early: Cell<bool>,
+
     /// True while the pending lock is shared, after an early release.
     pending: Cell<bool>,
     /// The snapshot that includes the last commit, taken at the early release.
@@ -56,7 +55,7 @@ impl WriteLock {
             file,
             held: Cell::new(false),
             is_in_transaction: false,
-            was_released_early: Cell::new(false),
+
             pending: Cell::new(false),
             handover_snapshot: Cell::default(),
             unconfirmed: Cell::default(),
@@ -88,7 +87,7 @@ impl WriteLock {
         if !self.held.get() && !self.ticket.must_wait() && self.file.try_lock(writer(self.branch))? {
             self.held.set(true);
             self.is_in_transaction = true;
-            self.refusals = self.ticket.acquired(!self.was_released_early.take());
+            self.refusals = self.ticket.acquired();
         }
         if !self.held.get() {
             self.ticket.refused();
@@ -149,7 +148,7 @@ impl WriteLock {
         let follows_others =
             base.overlay_commits() >= if is_node { WRITERS_PER_ROUND } else { 1 } && !base.is_acknowledged();
         if self.held.get()
-            && (follows_others || has_waiters(&self.store, self.branch))
+            && !self.ticket.keeps_lock_to_sync() && (follows_others || has_waiters(&self.store, self.branch))
             && let Ok(snapshot) = Appender::new(&self.store).snapshot_to_write(self.branch)
             // The pending lock marks the commit as not abandoned. Nodes do not need it.
             && (is_node || self.file.share(pending(self.branch)).is_ok())
@@ -160,7 +159,7 @@ impl WriteLock {
             self.held.set(false);
             self.lease.set(None);
             self.file.unlock(writer(self.branch));
-            self.was_released_early.set(true);
+
             self.ticket.leave();
             self.ticket.released();
         }

@@ -194,16 +194,14 @@ impl QueueTicket {
 
     /// Starts or continues a time slice after taking the lock, or else leaves the queue. Returns the
     /// series of attempts that this ends.
-    pub(crate) fn acquired(&self, may_have_slice: bool) -> Option<Refusals> {
+    pub(crate) fn acquired(&self) -> Option<Refusals> {
         let series = self.refusals.lock().take();
         let head = self.store.log().head();
-        match self.slot().filter(|_| may_have_slice).map(|slot| (slot, self.now())) {
+        // The writers of a node share rounds of replication instead.
+        match self.slot().filter(|_| !self.store.is_replica()).map(|slot| (slot, self.now())) {
             Some((slot, now)) if self.slice.lock().acquired(now, head.queued()) => {
                 slot.since.store(now, SeqCst);
-                if slot.state.swap(RETURNING, SeqCst) != RETURNING {
-                    // The next waiter must switch to the short poll interval.
-                    wake_first(&self.store, self.branch, AWAKE, |other| !std::ptr::eq(other, slot));
-                }
+                slot.state.store(RETURNING, SeqCst);
             }
             _ => self.leave(),
         }
@@ -214,10 +212,25 @@ impl QueueTicket {
     pub(crate) fn released(&self) {
         if let Some(slot) = self.slot().filter(|slot| slot.state.load(SeqCst) == RETURNING) {
             let now = self.now();
-            let is_running = self.slice.lock().is_running(now);
-            if is_running { slot.since.store(now, SeqCst) } else { self.leave() }
+            let (is_running, is_first) = {
+                let slice = self.slice.lock();
+                (slice.is_running(now), slice.is_first_transaction())
+            };
+            slot.since.store(now, SeqCst);
+            if !is_running {
+                self.leave();
+            } else if is_first {
+                // The next waiter must switch to the short poll interval.
+                wake_first(&self.store, self.branch, AWAKE, |other| !std::ptr::eq(other, slot));
+                slot.since.store(self.now(), SeqCst);
+            }
         }
         wake_first(&self.store, self.branch, GRANTED, |_| true);
+    }
+
+    /// Returns true if the time slice continues during the fsync of a commit.
+    pub(crate) fn keeps_lock_to_sync(&self) -> bool {
+        self.slot().is_some() && self.slice.lock().includes_sync(self.now(), self.store.log().sync_time())
     }
 
     /// Records the end of a write transaction, from which the writer's pause is measured.
