@@ -134,6 +134,7 @@ struct HeadLeaf {
 
 impl Heads {
     const LEAF: usize = 1024;
+    const BLOCK: usize = 32;
 
     pub fn get(&self, page: PageNo) -> Option<FrameId> {
         let at = page.0 as usize;
@@ -156,8 +157,12 @@ impl Heads {
     pub fn since(&self, FrameId(first): FrameId) -> impl Iterator<Item = PageNo> + '_ {
         let leaves = self.0.iter().enumerate().filter_map(|(n, leaf)| Some((n, leaf.as_ref()?)));
         leaves.filter(move |(_, leaf)| leaf.newest >= first).flat_map(move |(n, leaf)| {
-            let slots = leaf.slots.iter().enumerate().filter(move |(_, frame)| **frame != NONE && **frame >= first);
-            slots.map(move |(at, _)| PageNo((n * Heads::LEAF + at) as u32))
+            // `NONE` wraps to 0. Few slots qualify, so a vectorized test skips whole blocks.
+            let is_recent = move |frame: &u32| frame.wrapping_add(1) > first;
+            let blocks = (n * Heads::LEAF..).step_by(Heads::BLOCK).zip(leaf.slots.as_chunks::<{ Heads::BLOCK }>().0);
+            let blocks = blocks.filter(move |(_, block)| block.iter().fold(false, |any, frame| any | is_recent(frame)));
+            let slots = blocks.flat_map(|(start, block)| (start..).zip(block));
+            slots.filter(move |(_, frame)| is_recent(frame)).map(|(page, _)| PageNo(page as u32))
         })
     }
 
