@@ -217,10 +217,17 @@ impl Database {
             None => bytes::read(&self.view.newest()?, out, offset),
         };
         let whole = whole.map_err(ConnectionError::from).inspect_err(|error| self.view.note_failure(error))?;
-        if !self.read_only
-            && let Some(pages) = self.state.pages()?
+        if whole
+            && !self.read_only
+            && let Some(size) = self.state.pages()?.map(PageSource::page_size)
+            && offset.checked_rem(size as u64) == Some(0)
         {
-            record_read(&mut self.hints, pages, out, offset);
+            let no = PageNo((offset / size as u64 + 1) as u32);
+            // SQLite may read only the start of an overflow page.
+            self.hints.record_read(no, out);
+            if let Some(verified) = self.state.verified_pages().filter(|_| out.len() == size) {
+                verified.keep(no, out);
+            }
         }
         if offset == page_one::CHANGE_COUNTER as u64 && out.len() == 16 && mem::take(&mut self.reread) {
             // SQLite validates its cache against the change counter, so an altered value
@@ -296,13 +303,5 @@ impl Database {
         let (state, outcome) = transition(state, self);
         self.state = state;
         outcome
-    }
-}
-
-/// Records a read that begins at a page. SQLite may read only the start of an overflow page.
-fn record_read(hints: &mut PageHints, pages: &dyn PageSource, bytes: &[u8], offset: u64) {
-    let page_size = pages.page_size() as u64;
-    if offset.checked_rem(page_size) == Some(0) {
-        hints.record_read(PageNo((offset / page_size + 1) as u32), bytes);
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::PageSource;
-use maniac_store::{LeaseAttempt, QueueTicket, Snapshot, Transaction, WriteLock};
+use maniac_store::{LeaseAttempt, QueueTicket, Snapshot, Transaction, VerifiedPages, WriteLock};
 
 use crate::error::ConnectionError;
 use crate::group::{Member, SharedMember};
@@ -98,6 +98,8 @@ pub(crate) struct WriteState {
     /// The snapshot before a commit that shrank the database. It is kept until the second phase,
     /// because SQLite rolls back if another database's commit fails.
     pub shortened: Option<Snapshot>,
+    /// The pages that were read in the state `Reserved`. Its transaction takes them.
+    verified: VerifiedPages,
 }
 
 impl State {
@@ -123,6 +125,11 @@ impl State {
     /// Returns the write lock of a transaction that has not written yet.
     pub fn reserved_lock(&self) -> Option<&WriteLock> {
         if let State::Reserved(reserved) = self { Some(&reserved.lock) } else { None }
+    }
+
+    /// Returns the place for the pages that a writer reads before its first write.
+    pub fn verified_pages(&mut self) -> Option<&mut VerifiedPages> {
+        if let State::Reserved(reserved) = self { Some(&mut reserved.write_state.verified) } else { None }
     }
 
     /// Returns the pages that reads see, or `None` if no snapshot is pinned.
@@ -183,8 +190,13 @@ impl State {
         let State::Reading(Reading { snapshot, mut lock, waited, .. }) = self else { return (self, Ok(())) };
         match reserve(&snapshot, &mut lock, waited) {
             Ok(lock) => {
-                let write_state =
-                    WriteState { level: Level::Reserved, registration: None, committed: false, shortened: None };
+                let write_state = WriteState {
+                    level: Level::Reserved,
+                    registration: None,
+                    committed: false,
+                    shortened: None,
+                    verified: VerifiedPages::default(),
+                };
                 (State::Reserved(Reserved { snapshot, lock, write_state }), Ok(()))
             }
             Err(error) => {
@@ -197,8 +209,9 @@ impl State {
     /// Starts a write transaction at RESERVED, abandoning any unfinished multi-database commit.
     pub fn begin(self) -> State {
         match self.withdraw() {
-            State::Reserved(Reserved { snapshot, lock, write_state }) => {
-                State::Writing(Writing { transaction: Transaction::new(snapshot), lock, write_state })
+            State::Reserved(Reserved { snapshot, lock, mut write_state }) => {
+                let transaction = Transaction::after_reading(snapshot, std::mem::take(&mut write_state.verified));
+                State::Writing(Writing { transaction, lock, write_state })
             }
             other => other,
         }

@@ -78,7 +78,7 @@ pub use commit::encode::{Commit, Payload};
 pub use commit::id::{CommitId, PendingCommit};
 pub use commit::lease_wait::LeaseAttempt;
 pub use commit::spill::SpillFile;
-pub use commit::transaction::Transaction;
+pub use commit::transaction::{Transaction, VerifiedPages};
 pub use commit::write_lock::{WRITERS_PER_ROUND, WriteLock};
 pub use commit::write_queue::QueueTicket;
 pub use corruption_marker::CorruptionMarker;

@@ -39,7 +39,7 @@ thread_local! {
     static SPARE: RefCell<Vec<Arc<[u8]>>> = const { RefCell::new(Vec::new()) };
 }
 
-const MAX_SPARE: usize = 8;
+const MAX_SPARE: usize = 16;
 
 fn shared_page(bytes: &[u8]) -> Arc<[u8]> {
     let spare = SPARE.try_with(|spare| spare.borrow_mut().pop()).ok().flatten();
@@ -56,7 +56,12 @@ impl Drop for Transaction {
     fn drop(&mut self) {
         // In the child of a fork, the files are the parent's.
         std::mem::forget(self.bulk.take_if(|_| self.base.store().check_process().is_err()));
-        for mut page in self.compared.drain(..).filter_map(|compared| compared.before) {
+        let written = std::mem::take(&mut self.pages).into_values().filter_map(|slot| match slot {
+            Slot::Memory(page) => Some(page),
+            Slot::Spilled(_) => None,
+        });
+        let read = self.verified.0.drain(..).map(|(_, page)| page);
+        for mut page in self.compared.drain(..).filter_map(|compared| compared.before).chain(read).chain(written) {
             if Arc::get_mut(&mut page).is_some() {
                 // This fails only while the thread exits, when the buffer is not needed.
                 let _ = SPARE.try_with(|spare| {
@@ -70,10 +75,31 @@ impl Drop for Transaction {
     }
 }
 
+/// Copies of the first pages that a writer has read, which its commit need not verify again.
+#[derive(Default)]
+pub struct VerifiedPages(Vec<(PageNo, Arc<[u8]>)>);
+
+impl VerifiedPages {
+    /// More copies would leave the processor's cache, and cost more than their checksums.
+    const MAX: usize = 16;
+
+    /// Keeps a whole page, which must have been read from the base of the transaction.
+    pub fn keep(&mut self, no: PageNo, page: &[u8]) {
+        if self.0.len() < Self::MAX {
+            self.0.push((no, shared_page(page)));
+        }
+    }
+
+    fn take(&mut self, no: PageNo) -> Option<Arc<[u8]>> {
+        let index = self.0.iter().position(|(page, _)| *page == no)?;
+        Some(self.0.swap_remove(index).1)
+    }
+}
+
 /// The comparison of a page with its base. Large transactions do not keep these.
 struct Compared {
     page: PageNo,
-    /// The old image, if reading it again would need assembly or decoding.
+    /// The old image, if reading it again would cost more than this copy.
     before: Option<Arc<[u8]>>,
     /// The difference from the old image, if the page is to be stored in that form.
     difference: Option<Vec<u8>>,
@@ -90,6 +116,7 @@ pub struct Transaction {
     pages: BTreeMap<PageNo, Slot>,
     /// The results of `changed` for the pages that exist in the base, sorted by page.
     compared: Vec<Compared>,
+    verified: VerifiedPages,
     /// The bytes of pages that may still be kept in memory.
     free_memory: u64,
     lock_timeout: Duration,
@@ -110,11 +137,19 @@ impl Transaction {
             page_count,
             pages: BTreeMap::new(),
             compared: Vec::new(),
+            verified: VerifiedPages::default(),
             lock_timeout: LOCK_TIMEOUT,
             bulk: None,
             spill: None,
             spilled: 0,
         }
+    }
+
+    /// Starts a transaction whose writer has already read pages of `base`.
+    pub fn after_reading(base: Snapshot, verified: VerifiedPages) -> Transaction {
+        let mut transaction = Transaction::new(base);
+        transaction.verified = verified;
+        transaction
     }
 
     /// Starts a transaction for which no application waits. It uses less memory, and rather waits for
@@ -283,7 +318,8 @@ impl Transaction {
                 changed.push(no);
                 continue;
             }
-            let (before, own) = self.base.stored_before(no).map_err(|error| self.read_error(&error))?;
+            let (before, own) =
+                self.base.stored_before(no, self.verified.take(no)).map_err(|error| self.read_error(&error))?;
             let now = self.page(no).map_err(|error| self.read_error(&error))?;
             let limit = if few && own { now.len() / 4 } else { 0 };
             let comparison = match before.bytes() {
@@ -299,6 +335,7 @@ impl Transaction {
                 let before = match before {
                     StoredPage::Assembled(page) => Some(page),
                     StoredPage::Opened(page) => Some(page.into()),
+                    StoredPage::Mapped(page) if compared.len() < VerifiedPages::MAX => Some(shared_page(page)),
                     StoredPage::Mapped(_) | StoredPage::Hole => None,
                 };
                 let difference = if let Comparison::Difference(bytes) = comparison { Some(bytes) } else { None };

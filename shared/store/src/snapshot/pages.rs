@@ -158,7 +158,12 @@ impl Snapshot {
 
     /// Returns a page, and whether its next version may be stored as a difference. The branch may
     /// have advanced since the snapshot, because the write lock does not exclude other nodes.
-    pub(crate) fn stored_before(&self, no: PageNo) -> Result<(StoredPage<'_>, bool), PageError> {
+    /// A `verified` copy of the page saves reading it.
+    pub(crate) fn stored_before(
+        &self,
+        no: PageNo,
+        verified: Option<Arc<[u8]>>,
+    ) -> Result<(StoredPage<'_>, bool), PageError> {
         if let Some(page) = self.overlay_page(no)? {
             return Ok((page, self.overlay_differences(no) < MAX_DIFFERENCES));
         }
@@ -169,7 +174,7 @@ impl Snapshot {
             let found = found.map(|frame| (frame, index.location(frame)));
             (found, own.is_some_and(|frame| index.differences(frame) < MAX_DIFFERENCES))
         };
-        Ok((self.load_page(no, found)?, own))
+        Ok((verified.map_or_else(|| self.load_page(no, found), |page| Ok(StoredPage::Assembled(page)))?, own))
     }
 
     /// Returns a page if a commit in the overlay wrote it.
