@@ -39,7 +39,7 @@ case " ${*:-tpc_views} " in *" tpc_views "*)
 esac
 cpu=$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -1)
 
-for what in ${*:-sqlite shapes speedtest1 follow large_file migrations clones branches undo events store writers delay hattrick cluster regions pipeline lake_cost lake_bucket iceberg scan query analytics tenants keys tpc_views dashboard_views wide_tables routing pages memory monitoring}; do
+for what in ${*:-sqlite commits shapes speedtest1 follow large_file migrations clones branches undo events store writers delay hattrick cluster regions pipeline lake_cost lake_bucket iceberg scan query analytics tenants keys tpc_views dashboard_views wide_tables routing pages memory monitoring}; do
     load=$(cut -d' ' -f1-2 /proc/loadavg) began=$(date +%s)
     report=$("$bin" $(echo "$what" | tr '=' ' '))
     {

@@ -66,7 +66,8 @@ fn main() -> ExitCode {
     let which = arguments.first();
     let outcome = match which.map(String::as_str) {
         Some("sqlite") => sqlite::run(),
-        Some("shapes") => script("shapes.py"),
+        Some("commits") => script("commits.py"),
+Some("shapes") => script("shapes.py"),
         Some("follow") => script("follow.py"),
         Some("migrations") => script("migrations.py"),
         Some("clones") => script("clones.py"),

@@ -1,6 +1,7 @@
 //! The integration tests of this crate, linked into one binary.
 
 mod apply;
+mod commit_cost;
 mod damage;
 mod extents;
 mod merge_matrix;
