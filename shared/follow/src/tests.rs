@@ -1,7 +1,7 @@
 //! Tables of inputs for the readers of SQLite's files. `sql-tests/hosts/followed_logs.py` compares
 //! them with SQLite on random inputs.
 
-mod truncation;
+mod truncation_tests;
 
 use crate::files::app_file::{AppFile, Role};
 use crate::files::database::DatabaseHeader;

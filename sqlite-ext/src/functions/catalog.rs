@@ -166,7 +166,7 @@ pub static FUNCTIONS: &[Function] = &[
     },
     Function {
         name: "maniac_reset",
-        description: "Gives this branch the content of a branch, a tag, or its own version or time, and returns the new version.",
+        description: "Gives this branch the content of a branch, a tag or its own past, and returns the new version.",
         parameters: &["at"],
         access: Access::Write,
         call: |context| merge::reset(context).map(Value::from),

@@ -3,9 +3,11 @@
 use maniac_base::{BranchId, Version};
 use maniac_chunk::Root;
 
-use super::Point;
 use super::frames::Heads;
 use crate::manifests::manifest::BranchRecord;
+
+/// A branch at a version.
+pub type Point = (BranchId, Version);
 
 pub struct BranchState {
     pub name: String,

@@ -6,7 +6,10 @@ use std::collections::BTreeSet;
 use rustc_hash::FxHashMap;
 
 use super::range_set::RangeSet;
-use super::{Index, MAX_BASE_DEPTH, Point};
+use super::{Index, Point};
+
+/// Several merge bases are merged from their own bases, which are kept to this many levels.
+pub const MAX_BASE_DEPTH: usize = 64;
 
 struct Node {
     point: Point,

@@ -9,14 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use maniac_base::{BranchId, Version};
 use rustc_hash::FxHashMap;
 
-use super::Index;
 use super::graph::VersionGraph;
-
-/// A branch at a version.
-pub type Point = (BranchId, Version);
-
-/// Several merge bases are merged from their own bases, which are kept to this many levels.
-pub const MAX_BASE_DEPTH: usize = 64;
+use super::{Index, Point};
 
 /// The predecessors of a node in a graph of versions.
 #[derive(Clone, Copy, Debug)]

@@ -35,10 +35,11 @@ use branch_table::BranchTable;
 use branches::Source;
 use frames::Frames;
 
-pub use branches::BranchState;
+pub use branches::{BranchState, Point};
 pub use frames::{FrameId, Location, Pieces};
+pub use graph::MAX_BASE_DEPTH;
 pub use lineage::{Lineage, MergedBranch, Origin};
-pub use merge_base::{MAX_BASE_DEPTH, Parents, Point};
+pub use merge_base::Parents;
 
 /// Returns the decrypted note of an entry.
 fn note<'a>(entry: &EntryRef<'a>) -> Result<Cow<'a, [u8]>, String> {
