@@ -67,7 +67,7 @@ fn main() -> ExitCode {
     let outcome = match which.map(String::as_str) {
         Some("sqlite") => sqlite::run(),
         Some("commits") => script("commits.py"),
-Some("shapes") => script("shapes.py"),
+        Some("shapes") => script("shapes.py"),
         Some("follow") => script("follow.py"),
         Some("migrations") => script("migrations.py"),
         Some("clones") => script("clones.py"),

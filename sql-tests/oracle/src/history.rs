@@ -9,7 +9,6 @@ use maniac_diff::{Captured, RowList, Tracker, count_references, diff, match_tabl
 use maniac_sqlite_format::{Database, Generated, Rows, Schema, Selection};
 use rusqlite::Connection;
 
-use crate::writer::HintedWriter;
 use crate::apply::apply;
 use crate::dump::{self, Dumps, TableDump, same_content};
 use crate::normal::{Entry, difference, entries, session_entries, show};
@@ -18,6 +17,7 @@ use crate::rng::Rng;
 use crate::session::{self, Session};
 use crate::span::Span;
 use crate::statements::Model;
+use crate::writer::HintedWriter;
 
 pub struct History {
     rng: Rng,
@@ -25,7 +25,8 @@ pub struct History {
     db: Connection,
     model: Model,
     pages: FilePages,
-    tracker: Tracker, writer: HintedWriter,
+    tracker: Tracker,
+    writer: HintedWriter,
     /// What the current transaction did, for messages.
     log: Vec<String>,
     /// Changesets since the schema last changed, to be joined.
@@ -68,7 +69,9 @@ impl History {
         let tracker = Tracker::new(&pages).unwrap();
         let model = Model::new(page_size);
         let span = Span::from(&pages);
-        History { writer: HintedWriter::new(!seed, &pages), rng,
+        History {
+            writer: HintedWriter::new(!seed, &pages),
+            rng,
             path,
             db,
             model,

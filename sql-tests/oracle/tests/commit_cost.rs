@@ -12,16 +12,24 @@ use maniac_oracle::pages::FilePages;
 struct Counting<'a>(&'a FilePages, &'a AtomicUsize);
 
 impl PageSource for Counting<'_> {
-    fn page_size(&self) -> usize { self.0.page_size() }
+    fn page_size(&self) -> usize {
+        self.0.page_size()
+    }
 
-    fn page_count(&self) -> u32 { self.0.page_count() }
+    fn page_count(&self) -> u32 {
+        self.0.page_count()
+    }
 
-    fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> { self.1.fetch_add(1, Relaxed); self.0.page(no) }
+    fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
+        self.1.fetch_add(1, Relaxed);
+        self.0.page(no)
+    }
 }
 
 /// Returns the page reads of the capture of `sql`, beside a table of `other_rows` pages.
 fn reads(sql: &str, other_rows: u32, has_hints: bool) -> usize {
-    let series = |count: u32| format!("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count})");
+    let series =
+        |count: u32| format!("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count})");
     let mut case = Case::new(&format!(
         "PRAGMA page_size = 512; CREATE TABLE other(a);
          CREATE TABLE posts(id INTEGER PRIMARY KEY, title UNIQUE, body, views);
@@ -37,7 +45,8 @@ fn reads(sql: &str, other_rows: u32, has_hints: bool) -> usize {
     let (before, count) = (case.pages.clone(), AtomicUsize::new(0));
     let expected = case.run(sql).changeset;
     let (old, new) = (Counting(&before, &count), Counting(&case.pages, &count));
-    let (captured, references) = CommitTracker::new(&old).unwrap().capture(&old, &new, &case.dirty, &mut hints).unwrap();
+    let (captured, references) =
+        CommitTracker::new(&old).unwrap().capture(&old, &new, &case.dirty, &mut hints).unwrap();
     let resolved = references.map(|rows| resolve_references(&before, &case.pages, &rows.into_bytes()).unwrap());
     assert_eq!(resolved.unwrap_or(captured.changeset), expected, "{sql}");
     count.into_inner()
