@@ -1,13 +1,13 @@
 //! Captures commits at a cost that does not depend on the size of the database.
 
 use maniac_base::{PageNo, PageSource};
-use maniac_sqlite_format::{Database, FormatError, Selection};
+use maniac_sqlite_format::{Database, FormatError, PageKind, Selection};
 use rustc_hash::FxHashSet;
 
 use crate::capture::{Options, same_geometry, same_schema_page};
 use crate::error::DiffError;
 use crate::overflow::explain_by_freelist;
-use crate::page_hints::{PageHints, may_be_tree_page};
+use crate::page_hints::PageHints;
 use crate::page_map::PageMap;
 use crate::references::RowReferences;
 use crate::tracker::{Captured, Tracker, TrackerUpdate};
@@ -72,7 +72,7 @@ impl CommitTracker {
         let mut unexplained = FxHashSet::default();
         for &page in dirty {
             let may_have_content = is_unmapped(map, page) && !db.is_ptrmap(page) && page != db.lock_page();
-            if may_have_content && may_be_tree_page(&db.page(page, page, 0)?) {
+            if may_have_content && PageKind::from_byte(db.page(page, page, 0)?[0]).is_some() {
                 unexplained.insert(page);
             }
         }

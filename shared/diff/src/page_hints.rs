@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use maniac_base::PageNo;
-use maniac_sqlite_format::{Database, FormatError, chain};
+use maniac_sqlite_format::{Database, FormatError, PageKind, chain};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::page_map::PageMap;
@@ -16,15 +16,6 @@ use crate::page_map::PageMap;
 const MAX_INTERIOR_PAGES: usize = 1024;
 /// The limit of each other collection. It covers a page cache of 256 MB.
 const MAX_PAGES: usize = 1 << 16;
-
-/// The first bytes of b-tree pages. See section 1.6 of SQLite's "Database File Format".
-const INTERIOR: [u8; 2] = [2, 5];
-const LEAF: [u8; 2] = [10, 13];
-
-/// Returns false if a page other than page 1 cannot belong to a b-tree.
-pub(crate) fn may_be_tree_page(page: &[u8]) -> bool {
-    page.first().is_some_and(|kind| INTERIOR.contains(kind) || LEAF.contains(kind))
-}
 
 /// The pages that one connection has accessed since SQLite last discarded its page cache.
 #[derive(Debug, Default)]
@@ -53,10 +44,10 @@ impl PageHints {
     /// Records a page that SQLite has written.
     pub fn record_write(&mut self, no: PageNo, page: &[u8]) {
         let Some(start) = page.first_chunk::<4>().filter(|_| no != PageNo(1)) else { return };
-        if !may_be_tree_page(page) {
+        let Some(kind) = PageKind::from_byte(start[0]) else {
             return insert_bounded(&mut self.previous, PageNo(u32::from_be_bytes(*start)), no);
-        }
-        if INTERIOR.contains(&start[0]) && self.interior.len() < MAX_INTERIOR_PAGES {
+        };
+        if !kind.is_leaf() && self.interior.len() < MAX_INTERIOR_PAGES {
             self.interior.insert(no);
         }
         if self.unsearched.back() != Some(&no) {

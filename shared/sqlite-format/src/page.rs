@@ -30,6 +30,17 @@ pub enum PageKind {
 }
 
 impl PageKind {
+    /// Decodes the first byte of a b-tree page's header, or returns `None` if it is invalid.
+    pub fn from_byte(byte: u8) -> Option<PageKind> {
+        Some(match byte {
+            2 => PageKind::InteriorIndex,
+            5 => PageKind::InteriorTable,
+            10 => PageKind::LeafIndex,
+            13 => PageKind::LeafTable,
+            _ => return None,
+        })
+    }
+
     /// Returns true if the page has no children.
     pub fn is_leaf(self) -> bool {
         matches!(self, PageKind::LeafIndex | PageKind::LeafTable)
@@ -60,12 +71,8 @@ impl<'s> TreePage<'s> {
     /// [`FormatError::Malformed`] if the page type or the cell count is invalid.
     pub fn parse(no: PageNo, bytes: Cow<'s, [u8]>, usable: usize) -> Result<TreePage<'s>, FormatError> {
         let start = if no.0 == 1 { HEADER_LEN } else { 0 };
-        let kind = match bytes[start] {
-            2 => PageKind::InteriorIndex,
-            5 => PageKind::InteriorTable,
-            10 => PageKind::LeafIndex,
-            13 => PageKind::LeafTable,
-            _ => return Err(FormatError::malformed(no, start, "not a b-tree page")),
+        let Some(kind) = PageKind::from_byte(bytes[start]) else {
+            return Err(FormatError::malformed(no, start, "not a b-tree page"));
         };
         let cells = usize::from(u16::from_be_bytes([bytes[start + 3], bytes[start + 4]]));
         let pointers = start + if kind.is_leaf() { 8 } else { 12 };
