@@ -81,13 +81,13 @@ impl<'i> VersionGraph<'i> {
         let numbers = self.number(tips.into_iter());
         let (mut reached, mut found) = (vec![(RangeSet::default(), 0); self.nodes.len()], Vec::new());
         for (n, node) in self.nodes.iter().enumerate().rev() {
-            let (mut tips, most_of_a_child) = std::mem::take(&mut reached[n]);
-            found.extend((tips.len() > most_of_a_child).then_some(node.point));
+            let (mut tips, max_child_tips) = std::mem::take(&mut reached[n]);
+            found.extend((tips.len() > max_child_tips).then_some(node.point));
             numbers[n].into_iter().for_each(|number| tips.insert(number));
             for parent in node.previous.into_iter().chain(node.source.filter(|_| !ignored.contains(&node.point))) {
-                let (all, most) = &mut reached[parent];
+                let (all, max) = &mut reached[parent];
                 all.extend(&tips);
-                *most = tips.len().max(*most);
+                *max = tips.len().max(*max);
             }
         }
         found
