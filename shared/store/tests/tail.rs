@@ -135,3 +135,22 @@ fn a_writer_leaves_no_page_in_the_entry_that_has_replaced_its_own() {
     with_change(&store, 99, |commit| store.commit(&[commit], Durability::Full, &mut replace).unwrap_err());
     assert_eq!(newest(&store), 77);
 }
+
+#[test]
+fn a_dead_writer_in_the_queue_does_not_hide_an_abandoned_commit() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir);
+    commit(&store, BranchId::MAIN, &[(1, 0)]).unwrap();
+    let die =
+        || with_change(&store, 1, |commit| store.commit(&[commit], Durability::Full, &mut |_, _| panic!("killed")));
+    assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(die)).is_err());
+    assert!(store.head() < store.last_written());
+    // This is the slot of a sleeping writer that has not become stale yet. See docs/format.md.
+    let head = store.log().head();
+    head.slot(0).ticket.store(head.next_ticket(), SeqCst);
+    head.slot(0).since.store(u64::MAX, SeqCst);
+    head.slot(0).state.store(2, SeqCst);
+    head.count_queued(1);
+    store.appender().publish_abandoned(BranchId::MAIN).unwrap();
+    assert_eq!(store.head(), store.last_written());
+}

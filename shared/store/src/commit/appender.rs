@@ -12,7 +12,6 @@ use crate::cluster_node::ClusterNode;
 use crate::commit::cluster_appender::ClusterAppender;
 use crate::commit::request::{AppendRequest, Appended, ControlEntry, MakeDraft};
 use crate::commit::tail_reader::{Tail, TailReader, Visited};
-use crate::commit::write_queue::has_waiters;
 use crate::conflict;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
@@ -88,10 +87,9 @@ impl<'a> Appender<'a> {
     /// `Log` if the entries cannot be read or synced.
     pub fn publish_abandoned(&self, branch: BranchId) -> Result<(), StoreError> {
         // Read the tail before the locks. A live writer holds the write lock or the pending lock
-        // until its entry is visible, so an entry is abandoned if both are then free. A queued
-        // writer will publish it anyway.
+        // until its entry is visible, so an entry is abandoned if both are then free.
         let head = self.log.head();
-        let nothing = head.written() == head.visible() || self.log.is_replica() || has_waiters(self.store, branch);
+        let nothing = head.written() == head.visible() || self.log.is_replica();
         if nothing || !TailReader::new(self.epochs).touches(branch)? {
             return Ok(());
         }
