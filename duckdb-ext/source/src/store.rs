@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn only_transient_errors_are_retried() {
-        let newer = LogError::NewerFormat { path: "shop.maniac/log/0.wals".into(), found: 99, supported: 2 };
+        let newer = LogError::NewerFeatures { path: "shop.maniac".into(), features: 0x100 };
         assert!(of_store(newer.into()).is_final());
         assert!(!of_store(StoreError::Busy { branch: "main".into() }).is_final());
     }

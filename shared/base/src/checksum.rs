@@ -9,6 +9,18 @@ pub fn checksum(bytes: &[u8]) -> u64 {
     crc_fast::crc64_nvme(bytes)
 }
 
+/// Appends the checksum of `bytes` to them.
+pub fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
+    bytes.extend_from_slice(&checksum(&bytes).to_le_bytes());
+    bytes
+}
+
+/// Reverses [`with_checksum`]. Returns `None` unless `bytes` end with the checksum of the rest.
+pub fn strip_checksum(bytes: &[u8]) -> Option<&[u8]> {
+    let (content, sum) = bytes.split_last_chunk()?;
+    (checksum(content) == u64::from_le_bytes(*sum)).then_some(content)
+}
+
 /// An incremental checksum. It contains lookup tables, so avoid moving it between updates.
 pub struct Checksum(Digest);
 

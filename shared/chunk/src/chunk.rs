@@ -3,7 +3,7 @@
 //! A full chunk lists all of its pages. A delta chunk lists only those that differ from its base,
 //! which is always a full chunk.
 
-use maniac_base::checksum;
+use maniac_base::{LittleEndian, checksum, strip_checksum, with_checksum};
 
 use crate::CHUNK;
 use crate::address::PackAddress;
@@ -63,7 +63,7 @@ pub fn encode(slots: &Slots) -> Vec<u8> {
     out.extend_from_slice(&CHUNK.to_le_bytes());
     out.extend_from_slice(&name_of(slots).to_le_bytes());
     slots.iter().for_each(|slot| encode_slot(slot, &mut out));
-    end(out)
+    with_checksum(out)
 }
 
 /// Encodes a delta against the full chunk at `base`. Returns `None` if too many slots differ.
@@ -80,13 +80,7 @@ pub fn encode_difference(slots: &Slots, base: PackAddress, of_base: &Slots) -> O
     out.extend_from_slice(&base.to_bytes());
     out.extend_from_slice(&listed.to_le_bytes());
     (0..CHUNK).filter(|n| listed >> n & 1 == 1).for_each(|n| encode_slot(&slots[n as usize], &mut out));
-    Some(end(out))
-}
-
-fn end(mut out: Vec<u8>) -> Vec<u8> {
-    let sum = checksum(&out);
-    out.extend_from_slice(&sum.to_le_bytes());
-    out
+    Some(with_checksum(out))
 }
 
 fn encode_slot(slot: &Option<Slot>, out: &mut Vec<u8>) {
@@ -99,7 +93,7 @@ fn encode_slot(slot: &Option<Slot>, out: &mut Vec<u8>) {
 
 /// Returns the length of a chunk in bytes, given its first eight bytes.
 pub fn length(header: &[u8]) -> Result<usize, &'static str> {
-    let listed = u32::from_le_bytes(header[4..8].try_into().expect("four bytes"));
+    let listed = header.u32_at(4);
     match header[..4].try_into().expect("four bytes") {
         MAGIC if listed == CHUNK => Ok(BYTES),
         partial::MAGIC if listed <= partial::MAX_LISTED => Ok(partial::HEADER + SLOT * listed as usize + 8),
@@ -126,27 +120,22 @@ impl<'a> Chunk<'a> {
     }
 
     pub fn check(&self, page_size: usize) -> Result<(), &'static str> {
-        let (bytes, sum) = self.0.split_at(self.0.len() - 8);
-        if checksum(bytes).to_le_bytes() != sum {
-            return Err("a chunk does not match its checksum");
-        }
-        if self.base().is_some_and(|base| base.pack() == 0 || self.u64_at(partial::LISTED).count_ones() != self.count())
+        strip_checksum(self.0).ok_or("a chunk does not match its checksum")?;
+        if self
+            .base()
+            .is_some_and(|base| base.pack() == 0 || self.0.u64_at(partial::LISTED).count_ones() != self.count())
         {
             return Err("a chunk's page list does not match its header");
         }
         (0..CHUNK).try_for_each(|n| self.find(n, page_size).map(drop))
     }
 
-    fn u64_at(&self, at: usize) -> u64 {
-        u64::from_le_bytes(self.0[at..at + 8].try_into().expect("eight bytes"))
-    }
-
     fn count(&self) -> u32 {
-        u32::from_le_bytes(self.0[4..8].try_into().expect("four bytes"))
+        self.0.u32_at(4)
     }
 
     pub fn name(&self) -> u64 {
-        self.u64_at(8)
+        self.0.u64_at(8)
     }
 
     /// Returns the address of the base if this is a delta chunk.
@@ -157,7 +146,7 @@ impl<'a> Chunk<'a> {
     /// Looks up slot `n`.
     pub fn find(&self, n: u32, page_size: usize) -> Result<SlotLookup, &'static str> {
         let Some(base) = self.base() else { return self.listed(HEADER, n, page_size).map(SlotLookup::Listed) };
-        let listed = self.u64_at(partial::LISTED);
+        let listed = self.0.u64_at(partial::LISTED);
         match listed >> n & 1 {
             0 => Ok(SlotLookup::InBase(base)),
             _ => {
@@ -174,14 +163,14 @@ impl<'a> Chunk<'a> {
         if address.is_null() {
             return Ok(None);
         }
-        let stored = u32::from_le_bytes(bytes[16..20].try_into().expect("four bytes"));
+        let stored = bytes.u32_at(16);
         let form = Form::from_byte((stored >> 24) as u8).ok_or("a page has a form that this build does not know")?;
         let slot = Slot {
             address,
-            checksum: u64::from_le_bytes(bytes[8..16].try_into().expect("eight bytes")),
+            checksum: bytes.u64_at(8),
             bytes: stored & 0x00ff_ffff,
             form,
-            dictionary: u32::from_le_bytes(bytes[20..24].try_into().expect("four bytes")),
+            dictionary: bytes.u32_at(20),
         };
         if address.pack() == 0 || !form.fits(slot.bytes as usize, page_size) {
             return Err("a page has an invalid stored length");

@@ -74,7 +74,8 @@ impl Compression {
     /// Decodes the setting. Returns `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Compression> {
         match *bytes {
-            // Files from before compression was introduced have zeroes here.
+            // A manifest with zeroes here must be decoded, so that its packs are refused for their
+            // format and are not reported as corrupt.
             [0, 0] => Some(Compression::default()),
             [method, level] if (1..=MAX_LEVEL).contains(&level) => {
                 Some(Compression { method: Method::from_byte(method)?, level })

@@ -7,7 +7,7 @@
 //!
 //! Each dictionary has its own pack. Slots refer to it by that pack's number.
 
-use maniac_base::checksum;
+use maniac_base::{LittleEndian, strip_checksum, with_checksum};
 use zstd_safe::DDict;
 
 const MAGIC: [u8; 4] = *b"DICT";
@@ -41,14 +41,12 @@ impl Dictionary {
         item.extend_from_slice(&pages.to_le_bytes());
         item.extend_from_slice(&[0; 4]);
         item.extend_from_slice(&bytes);
-        let sum = checksum(&item);
-        item.extend_from_slice(&sum.to_le_bytes());
-        Dictionary::open(item).ok()
+        Dictionary::open(with_checksum(item)).ok()
     }
 
     /// Returns the length of the item in bytes, given its header.
     pub(crate) fn length(header: &[u8]) -> Result<usize, &'static str> {
-        let length = u32::from_le_bytes(header[4..8].try_into().expect("four bytes")) as usize;
+        let length = header.u32_at(4) as usize;
         if header[..4] != MAGIC || length > MAX_BYTES {
             return Err("there is no dictionary here");
         }
@@ -60,10 +58,7 @@ impl Dictionary {
         if item.len() < HEADER || Dictionary::length(&item)? != item.len() {
             return Err("there is no dictionary here");
         }
-        let (bytes, sum) = item.split_at(item.len() - 8);
-        if checksum(bytes).to_le_bytes() != sum {
-            return Err("a dictionary does not match its checksum");
-        }
+        let bytes = strip_checksum(&item).ok_or("a dictionary does not match its checksum")?;
         let decoder = DDict::try_create(&bytes[HEADER..]).ok_or("there is no dictionary here")?;
         Ok(Dictionary { decoder, item })
     }
@@ -78,7 +73,7 @@ impl Dictionary {
 
     /// Returns the page count of the database at the time of training.
     pub fn pages(&self) -> u32 {
-        u32::from_le_bytes(self.item[8..12].try_into().expect("four bytes"))
+        self.item.u32_at(8)
     }
 
     pub(crate) fn decoder(&self) -> &DDict<'static> {

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use maniac_base::UnsupportedFormat;
+
 /// A failure to read or write a pack.
 #[derive(Debug, thiserror::Error)]
 pub enum ChunkError {
@@ -16,17 +18,13 @@ pub enum ChunkError {
         /// A description of the problem.
         reason: String,
     },
-    #[error(
-        "{path} needs a newer Maniac: it was written in format {found}, and this one reads up to format {supported}"
-    )]
-    /// A newer version of Maniac wrote the pack.
-    NewerFormat {
-        /// The affected file or store.
+    /// The file has a format that this build does not read.
+    #[error("{path} {format}")]
+    Format {
+        /// The affected file.
         path: PathBuf,
-        /// The format of the file.
-        found: u32,
-        /// The newest format that this build reads.
-        supported: u32,
+        /// Its format.
+        format: UnsupportedFormat,
     },
     /// Another process rotated the key, and this process did not receive the new one.
     #[error("{path} cannot be read: {reason}")]

@@ -65,8 +65,8 @@ pub(crate) trait Items {
     fn page_size(&self) -> usize;
     /// Returns raw stored bytes.
     fn stored(&self, address: PackAddress, length: usize) -> Result<Cow<'_, [u8]>, ChunkError>;
-    /// Returns the cipher of an encrypted pack, and whether its chunks have a length prefix.
-    fn cipher(&self, pack: u32) -> Result<Option<(&Cipher, bool)>, ChunkError>;
+    /// Returns the cipher of an encrypted pack.
+    fn cipher(&self, pack: u32) -> Result<Option<&Cipher>, ChunkError>;
     fn dictionary(&self, pack: u32) -> Result<&Dictionary, ChunkError>;
     fn corrupt(&self, address: PackAddress, reason: &str) -> ChunkError;
 
@@ -90,15 +90,10 @@ pub(crate) trait Items {
                     Cow::Owned(bytes) => Bytes::Copied(bytes.into()),
                 }
             }
-            Some((cipher, chunks_have_prefix)) => {
-                let has_prefix = kind == Kind::Node || chunks_have_prefix;
-                let length = match has_prefix {
-                    true => encrypted::length(&self.stored(address, PREFIX)?),
-                    false => Some(chunk::BYTES + TAG),
-                };
+            Some(cipher) => {
+                let length = encrypted::length(&self.stored(address, PREFIX)?);
                 let length = length.ok_or_else(|| self.corrupt(address, "there is no item here"))?;
-                let decrypted =
-                    encrypted::decrypt(cipher, address.offset(), &self.stored(address, length)?, has_prefix);
+                let decrypted = encrypted::decrypt(cipher, address.offset(), &self.stored(address, length)?, true);
                 Bytes::Copied(decrypted.map_err(|error| self.corrupt(address, &error.to_string()))?.into())
             }
         };
@@ -150,7 +145,7 @@ pub(crate) trait Items {
     /// Returns a page's bytes, decrypted but still compressed.
     fn decrypted(&self, slot: &Slot) -> Result<Cow<'_, [u8]>, ChunkError> {
         let (address, length) = (slot.address, slot.bytes as usize);
-        let Some((cipher, _)) = self.cipher(address.pack())? else { return self.stored(address, length) };
+        let Some(cipher) = self.cipher(address.pack())? else { return self.stored(address, length) };
         let decrypted = encrypted::decrypt(cipher, address.offset(), &self.stored(address, length + TAG)?, false);
         decrypted.map(Cow::Owned).map_err(|error| self.corrupt(address, &error.to_string()))
     }
@@ -160,7 +155,7 @@ pub(crate) trait Items {
         let address = slot.address;
         let cipher = self.cipher(address.pack())?;
         if slot.form == Form::Plain
-            && let Some((cipher, _)) = cipher
+            && let Some(cipher) = cipher
         {
             let decrypted = encrypted::decrypt_into(
                 cipher,

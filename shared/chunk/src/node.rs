@@ -1,6 +1,6 @@
 //! Encodes tree nodes, which hold the addresses of their children. See docs/format.md.
 
-use maniac_base::checksum;
+use maniac_base::{strip_checksum, with_checksum};
 
 use crate::address::PackAddress;
 
@@ -19,9 +19,7 @@ pub fn encode(level: u8, children: &[PackAddress]) -> Vec<u8> {
     out.extend_from_slice(&[level, 0]);
     out.extend_from_slice(&(count as u16).to_le_bytes());
     children[..count].iter().for_each(|address| out.extend_from_slice(&address.to_bytes()));
-    let sum = checksum(&out);
-    out.extend_from_slice(&sum.to_le_bytes());
-    out
+    with_checksum(out)
 }
 
 /// Returns the length of a node in bytes, given its header.
@@ -44,8 +42,7 @@ impl<'a> Node<'a> {
     }
 
     pub fn check(&self) -> Result<(), &'static str> {
-        let (bytes, sum) = self.0.split_at(self.0.len() - 8);
-        if checksum(bytes).to_le_bytes() == sum { Ok(()) } else { Err("a node does not match its checksum") }
+        strip_checksum(self.0).map(drop).ok_or("a node does not match its checksum")
     }
 
     pub fn level(&self) -> u8 {

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use maniac_base::checksum;
+use maniac_base::{LittleEndian, Unreadable, checksum, verify_file};
 use maniac_crypto::{Cipher, DataKey, DataKeys, NoKey, Purpose};
 use maniac_disk::{Disk, Map, Open, Stat};
 
@@ -13,8 +13,8 @@ use crate::dictionary::{self, Dictionary};
 use crate::encrypted::{self, PREFIX};
 use crate::error::ChunkError;
 
-/// The format that this build writes, and the highest one that it reads.
-pub const FORMAT: u32 = 2;
+/// The format that this build reads and writes.
+const FORMAT: u32 = 2;
 const MAGIC: [u8; 4] = *b"PACK";
 /// The size of the header in bytes. The items follow it.
 pub const HEADER: u64 = 64;
@@ -34,7 +34,7 @@ mod at {
     pub const SALT: usize = 32;
     /// The `DataKey::mark` of the pack's key, or 0 if the pack is not encrypted.
     pub const KEY: usize = 48;
-    /// Two bytes. This field and the next two were added in format 2.
+    /// Two bytes.
     pub const COMPRESSION: usize = 49;
     /// 1 if the pack has a dictionary, and nothing else.
     pub const DICTIONARY: usize = 51;
@@ -54,7 +54,6 @@ pub type Salt = [u8; 16];
 /// The decoded header of a pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    pub format: u32,
     pub store: u128,
     pub number: u32,
     pub page_size: u32,
@@ -66,7 +65,7 @@ pub struct Header {
     pub compression: Compression,
     /// True if the pack contains only a dictionary.
     pub has_dictionary: bool,
-    /// The number of stored pages. It is 0 in format 1, which did not record it.
+    /// The number of stored pages.
     pub pages: u32,
 }
 
@@ -74,7 +73,7 @@ impl Header {
     pub fn encode(&self) -> [u8; HEADER as usize] {
         let mut header = [0; HEADER as usize];
         header[..4].copy_from_slice(&MAGIC);
-        header[at::FORMAT..][..4].copy_from_slice(&self.format.to_le_bytes());
+        header[at::FORMAT..][..4].copy_from_slice(&FORMAT.to_le_bytes());
         header[at::STORE..][..16].copy_from_slice(&self.store.to_be_bytes());
         header[at::NUMBER..][..4].copy_from_slice(&self.number.to_le_bytes());
         header[at::PAGE_SIZE..][..4].copy_from_slice(&self.page_size.to_le_bytes());
@@ -92,25 +91,20 @@ impl Header {
 
     fn decode(path: &Path, bytes: &[u8]) -> Result<Header, ChunkError> {
         let corrupt = |reason| ChunkError::corrupt(path, 0, reason);
-        let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-        if bytes[..4] != MAGIC || checksum(&bytes[..at::CHECKSUM]).to_le_bytes() != bytes[at::CHECKSUM..] {
-            return Err(corrupt("the header does not match its checksum"));
-        }
-        if u32_at(at::FORMAT) > FORMAT {
-            let found = u32_at(at::FORMAT);
-            return Err(ChunkError::NewerFormat { path: path.to_owned(), found, supported: FORMAT });
-        }
+        verify_file(bytes, MAGIC, FORMAT..=FORMAT, 0).map_err(|unreadable| match unreadable {
+            Unreadable::Format(format) => ChunkError::Format { path: path.to_owned(), format },
+            Unreadable::Corrupt(reason) => ChunkError::corrupt(path, 0, reason),
+        })?;
         let compression = Compression::decode(&bytes[at::COMPRESSION..][..Compression::BYTES]);
         Ok(Header {
-            format: u32_at(at::FORMAT),
-            store: u128::from_be_bytes(bytes[at::STORE..][..16].try_into().expect("sixteen bytes")),
-            number: u32_at(at::NUMBER),
-            page_size: u32_at(at::PAGE_SIZE),
-            salt: (bytes[at::KEY] != 0).then(|| bytes[at::SALT..][..16].try_into().expect("sixteen bytes")),
+            store: u128::from_be_bytes(bytes.array_at(at::STORE)),
+            number: bytes.u32_at(at::NUMBER),
+            page_size: bytes.u32_at(at::PAGE_SIZE),
+            salt: (bytes[at::KEY] != 0).then(|| bytes.array_at(at::SALT)),
             key: bytes[at::KEY],
             compression: compression.ok_or_else(|| corrupt("the header names an unknown compression method"))?,
             has_dictionary: bytes[at::DICTIONARY] == 1,
-            pages: u32_at(at::PAGES),
+            pages: bytes.u32_at(at::PAGES),
         })
     }
 }
@@ -193,14 +187,16 @@ impl Pack {
             return Err(ChunkError::corrupt(&path, at::KEY as u64, reason));
         }
         let footer = read(length - FOOTER, FOOTER as usize)?;
-        let u64_at = |at: usize| u64::from_le_bytes(footer[at..at + 8].try_into().expect("eight bytes"));
-        let names = u64_at(8);
+        let names = footer.u64_at(8);
         let body_bytes = length - HEADER - FOOTER;
-        if footer[..8] != FOOTER_MAGIC || checksum(&footer[..24]) != u64_at(24) || names > body_bytes / NAME as u64 {
+        if footer[..8] != FOOTER_MAGIC
+            || checksum(&footer[..24]) != footer.u64_at(24)
+            || names > body_bytes / NAME as u64
+        {
             return Err(ChunkError::corrupt(&path, length - FOOTER, "the pack does not end with its footer"));
         }
         let end = length - FOOTER - names * NAME as u64;
-        if checksum(read(end, names as usize * NAME)?) != u64_at(16) {
+        if checksum(read(end, names as usize * NAME)?) != footer.u64_at(16) {
             return Err(ChunkError::corrupt(&path, end, "the chunk index does not match its checksum"));
         }
         let key = keys.map(|keys| keys.marked(header.key)).transpose().map_err(|no_key| match no_key {
@@ -222,10 +218,7 @@ impl Pack {
 
     /// Returns the uncompressed size of the pack's pages in bytes.
     pub fn plain_bytes(&self) -> u64 {
-        match self.header.format {
-            1 => self.length(),
-            _ => u64::from(self.header.pages) * u64::from(self.header.page_size),
-        }
+        u64::from(self.header.pages) * u64::from(self.header.page_size)
     }
 
     /// Returns the dictionary that this pack contains.
@@ -295,8 +288,7 @@ impl Pack {
     /// Returns entry `n` of the chunk index: a name and an offset. `open` has fetched the index.
     fn named(&self, n: usize) -> (u64, u64) {
         let item = self.map.slice(self.end as usize + n * NAME, NAME);
-        let u64_at = |at: usize| u64::from_le_bytes(item[at..at + 8].try_into().expect("eight bytes"));
-        (u64_at(0), u64_at(8))
+        (item.u64_at(0), item.u64_at(8))
     }
 
     /// Returns the name and offset of each chunk, ordered by name.

@@ -160,7 +160,7 @@ impl Packs {
     /// Returns a pack, opening it if necessary.
     ///
     /// # Errors
-    /// `Corrupt` if it is invalid or not in the set; `NewerFormat`, `NoDataKey` or `Io` if it
+    /// `Corrupt` if it is invalid or not in the set; `Format`, `NoDataKey` or `Io` if it
     /// cannot be opened.
     pub fn pack(&self, number: u32) -> Result<&Pack, ChunkError> {
         let Some(cell) = self.packs.get(&number) else {
@@ -222,12 +222,11 @@ impl Items for Packs {
         self.pack(address.pack())?.bytes(address.offset(), length).map(Cow::Borrowed)
     }
 
-    fn cipher(&self, pack: u32) -> Result<Option<(&Cipher, bool)>, ChunkError> {
+    fn cipher(&self, pack: u32) -> Result<Option<&Cipher>, ChunkError> {
         if self.keys.is_none() {
             return Ok(None);
         }
-        let pack = self.pack(pack)?;
-        Ok(pack.cipher().map(|cipher| (cipher, pack.header().format > 1)))
+        Ok(self.pack(pack)?.cipher())
     }
 
     fn dictionary(&self, pack: u32) -> Result<&Dictionary, ChunkError> {

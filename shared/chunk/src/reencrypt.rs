@@ -73,9 +73,8 @@ impl Packs {
     /// Returns the items of a pack that `roots` reference, ordered by offset.
     fn live_items(&self, pack: &Pack, number: u32, roots: &[Root]) -> Result<Vec<LiveItem>, ChunkError> {
         let prefixed = |offset: u64, bytes: u32, is_chunk: bool| {
-            let has_prefix = !is_chunk || pack.header().format > 1;
-            let length = bytes + TAG as u32 + if has_prefix { PREFIX as u32 } else { 0 };
-            LiveItem { offset, length, has_prefix, is_chunk }
+            let length = bytes + (PREFIX + TAG) as u32;
+            LiveItem { offset, length, has_prefix: true, is_chunk }
         };
         if pack.header().has_dictionary {
             let bytes = pack.dictionary()?.item().len() as u32;

@@ -19,7 +19,7 @@ use crate::encrypted;
 use crate::error::ChunkError;
 use crate::items::{Bytes, Items, Kind};
 use crate::node;
-use crate::pack::{self, FORMAT, HEADER, Header, Salt, pack_path};
+use crate::pack::{self, HEADER, Header, Salt, pack_path};
 use crate::packs::{Packs, stored_name};
 use crate::tree::{self, Root};
 
@@ -83,7 +83,6 @@ impl Writer {
             number,
             cipher: key.as_ref().zip(salt).map(|(key, salt)| pack::cipher(key, number, salt)),
             header: Header {
-                format: FORMAT,
                 store,
                 number,
                 page_size,
@@ -460,12 +459,8 @@ impl Items for Writer {
         self.packs.page_size()
     }
 
-    fn cipher(&self, pack: u32) -> Result<Option<(&Cipher, bool)>, ChunkError> {
-        if pack == self.number {
-            Ok(self.cipher.as_ref().map(|cipher| (cipher, true)))
-        } else {
-            self.packs.cipher(pack)
-        }
+    fn cipher(&self, pack: u32) -> Result<Option<&Cipher>, ChunkError> {
+        if pack == self.number { Ok(self.cipher.as_ref()) } else { self.packs.cipher(pack) }
     }
 
     fn dictionary(&self, pack: u32) -> Result<&Dictionary, ChunkError> {

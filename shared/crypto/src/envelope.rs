@@ -6,7 +6,7 @@
 //! tag (16) | handovers (112 each) | checksum (8)
 //! ```
 
-use maniac_base::{Unreadable, checksum};
+use maniac_base::{LittleEndian, Unreadable, verify_file, with_checksum};
 use ring::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
 use zeroize::Zeroizing;
 
@@ -19,8 +19,6 @@ const FORMAT: u32 = 2;
 const SALT: usize = 16;
 /// The length of the encrypted section, excluding the data keys.
 const FIXED: usize = KEY + 16;
-/// The file length in format 1, which held a single data key.
-const LENGTH_1: usize = at::ENCRYPTED + KEY + TAG + 8;
 /// The maximum number of data keys at one time.
 const MAX_KEYS: usize = 200;
 /// The maximum length of a `KEY` file in bytes.
@@ -40,7 +38,6 @@ mod at {
 /// A `KEY` file whose checksum and length are verified, but which is not yet decrypted.
 pub struct Envelope<'a> {
     bytes: &'a [u8],
-    format: u32,
     keys: usize,
 }
 
@@ -66,46 +63,28 @@ pub struct OpenEnvelope {
     handovers: Vec<[u8; HANDOVER]>,
 }
 
-fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes[at..at + N].try_into().expect("as many bytes")
-}
-
 impl<'a> Envelope<'a> {
     /// Parses a `KEY` file.
     ///
     /// # Errors
-    /// Fails if the file is corrupt or has a newer format.
+    /// Fails if the file is corrupt or has an unsupported format.
     pub fn read(bytes: &'a [u8]) -> Result<Envelope<'a>, Unreadable> {
-        if bytes.len() < at::STORE || bytes[..4] != MAGIC {
-            return Err("it does not start with MKEY".into());
-        }
-        if bytes.len() < LENGTH_1 || bytes.len() > MAX_BYTES {
+        if bytes.len() > MAX_BYTES {
             return Err(format!("it has {} bytes, which is not a valid length", bytes.len()).into());
         }
-        let (content, sum) = bytes.split_at(bytes.len() - 8);
-        if checksum(content).to_le_bytes() != sum {
-            return Err("it does not match its checksum".into());
-        }
-        let format = u32::from_le_bytes(array(bytes, at::FORMAT));
-        if format > FORMAT {
-            return Err(Unreadable::Newer { found: format, supported: FORMAT });
-        }
-        let count = |at| usize::from(u16::from_le_bytes(array(bytes, at)));
-        let (keys, length) = match format {
-            2.. => {
-                (count(at::KEYS), at::ENCRYPTED + FIXED + count(at::KEYS) * KEY + TAG + count(at::HANDOVERS) * HANDOVER)
-            }
-            _ => (1, LENGTH_1 - 8),
-        };
+        let content = verify_file(bytes, MAGIC, FORMAT..=FORMAT, at::ENCRYPTED)?;
+        let count = |at| usize::from(u16::from_le_bytes(bytes.array_at(at)));
+        let keys = count(at::KEYS);
+        let length = at::ENCRYPTED + FIXED + keys * KEY + TAG + count(at::HANDOVERS) * HANDOVER;
         if keys == 0 || content.len() != length {
             return Err("its length does not match its header".into());
         }
-        Ok(Envelope { bytes: content, format, keys })
+        Ok(Envelope { bytes: content, keys })
     }
 
     /// Returns the id of the master key that decrypts the file.
     pub fn master(&self) -> KeyId {
-        KeyId(u64::from_be_bytes(array(self.bytes, at::KEY_ID)))
+        KeyId(u64::from_be_bytes(self.bytes.array_at(at::KEY_ID)))
     }
 
     /// Decrypts the file with its master key.
@@ -113,7 +92,7 @@ impl<'a> Envelope<'a> {
     /// # Errors
     /// Fails if the key is wrong or the file was altered.
     pub fn open(&self, master: &MasterKey) -> Result<OpenEnvelope, String> {
-        let salt = array(self.bytes, at::SALT);
+        let salt = self.bytes.array_at(at::SALT);
         self.open_with(Wrapping::new(master, salt))
     }
 
@@ -122,7 +101,7 @@ impl<'a> Envelope<'a> {
     pub fn open_as(&self, recipient: Recipient, before: &OpenEnvelope) -> Option<Result<OpenEnvelope, String>> {
         let handover = self.handovers().find(|handover| handover[..32] == *recipient.public_key())?;
         let key = recipient.take(handover, &before.secret, &self.bytes[..at::NONCE])?;
-        let (master, salt) = (self.master(), array(self.bytes, at::SALT));
+        let (master, salt) = (self.master(), self.bytes.array_at(at::SALT));
         Some(self.open_with(Wrapping { key, master, salt }))
     }
 
@@ -133,8 +112,7 @@ impl<'a> Envelope<'a> {
     }
 
     fn encrypted(&self) -> &[u8] {
-        let length = if self.format == 1 { KEY } else { FIXED + self.keys * KEY };
-        &self.bytes[at::ENCRYPTED..][..length + TAG]
+        &self.bytes[at::ENCRYPTED..][..FIXED + self.keys * KEY + TAG]
     }
 
     fn handovers(&self) -> impl Iterator<Item = &[u8]> {
@@ -142,23 +120,19 @@ impl<'a> Envelope<'a> {
     }
 
     fn open_with(&self, wrapping: Wrapping) -> Result<OpenEnvelope, String> {
-        let nonce: Nonce = array(self.bytes, at::NONCE);
+        let nonce: Nonce = self.bytes.array_at(at::NONCE);
         let mut encrypted = Zeroizing::new(self.encrypted().to_vec());
         let opened = wrapping.cipher().decrypt_in_place(nonce, &self.bytes[..at::ENCRYPTED], &mut encrypted);
         let opened = opened.map_err(|_| "it has been altered")?;
-        let store = u128::from_be_bytes(array(self.bytes, at::STORE));
-        if self.format == 1 {
-            let key = DataKey::new(store, 0, array(opened, 0));
-            return Ok(OpenEnvelope::with(wrapping, key));
-        }
-        let first = u32::from_le_bytes(array(opened, KEY));
+        let store = u128::from_be_bytes(self.bytes.array_at(at::STORE));
+        let first = u32::from_le_bytes(opened.array_at(KEY));
         let keys = opened[FIXED..].chunks_exact(KEY).zip(first..);
         Ok(OpenEnvelope {
             wrapping,
-            secret: Zeroizing::new(array(opened, 0)),
-            keys: keys.map(|(key, number)| DataKey::new(store, number, array(key, 0))).collect(),
-            unused_since_ms: i64::from_le_bytes(array(opened, KEY + 8)),
-            handovers: self.handovers().map(|handover| array(handover, 0)).collect(),
+            secret: Zeroizing::new(opened.array_at(0)),
+            keys: keys.map(|(key, number)| DataKey::new(store, number, key.array_at(0))).collect(),
+            unused_since_ms: i64::from_le_bytes(opened.array_at(KEY + 8)),
+            handovers: self.handovers().map(|handover| handover.array_at(0)).collect(),
         })
     }
 }
@@ -178,11 +152,8 @@ impl Wrapping {
 impl OpenEnvelope {
     /// Creates the envelope of a new store. `salt` must be random.
     pub fn new(key: DataKey, master: &MasterKey, salt: u128) -> OpenEnvelope {
-        OpenEnvelope::with(Wrapping::new(master, salt.to_be_bytes()), key)
-    }
-
-    /// Derives the store's secret from its first data key. The secret outlives that key.
-    fn with(wrapping: Wrapping, key: DataKey) -> OpenEnvelope {
+        let wrapping = Wrapping::new(master, salt.to_be_bytes());
+        // The store's secret is derived from its first data key, and outlives that key.
         let mut secret = Zeroizing::new([0; KEY]);
         expand(&key.key, &[], &[b"maniac secret", &key.store.to_be_bytes()], &mut *secret);
         OpenEnvelope { wrapping, secret, keys: vec![key], unused_since_ms: 0, handovers: Vec::new() }
@@ -262,14 +233,14 @@ impl OpenEnvelope {
         out.extend_from_slice(&encrypted);
         out.extend_from_slice(&tag);
         out.extend_from_slice(self.handovers.as_flattened());
-        let sum = checksum(&out);
-        out.extend_from_slice(&sum.to_le_bytes());
-        out
+        with_checksum(out)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use maniac_base::checksum;
+
     use super::*;
 
     fn master(byte: u8) -> MasterKey {
@@ -284,30 +255,16 @@ mod tests {
         envelope.keys.iter().map(|key| (key.number, key.key[0])).collect()
     }
 
-    /// Encodes a file in format 1, which held a single data key.
-    fn format_1() -> Vec<u8> {
-        let envelope = envelope();
-        let mut out = envelope.header([1; NONCE], 0);
-        out[at::FORMAT..][..4].copy_from_slice(&1_u32.to_le_bytes());
-        out[at::KEYS..].fill(0);
-        let mut key = [5; KEY];
-        let tag = envelope.wrapping.cipher().encrypt([1; NONCE], &out, &mut key);
-        let out = [&out[..], &key, &tag].concat();
-        let sum = checksum(&out).to_le_bytes();
-        [&out[..], &sum].concat()
-    }
-
     #[test]
     fn keys_round_trip() {
-        for bytes in [format_1(), envelope().write([1; NONCE])] {
-            let read = Envelope::read(&bytes).unwrap();
-            assert_eq!(read.master(), master(1).id());
-            let opened = read.open(&master(1)).unwrap();
-            assert_eq!((opened.newest().store, summary(&opened)), (9, vec![(0, 5)]));
-            assert_eq!(opened.secret, envelope().secret);
-            assert!(read.open(&master(2)).is_err());
-            assert!(!bytes.windows(4).any(|piece| piece == [5; 4]), "the data key is not in the clear");
-        }
+        let bytes = envelope().write([1; NONCE]);
+        let read = Envelope::read(&bytes).unwrap();
+        assert_eq!(read.master(), master(1).id());
+        let opened = read.open(&master(1)).unwrap();
+        assert_eq!((opened.newest().store, summary(&opened)), (9, vec![(0, 5)]));
+        assert_eq!(opened.secret, envelope().secret);
+        assert!(read.open(&master(2)).is_err());
+        assert!(!bytes.windows(4).any(|piece| piece == [5; 4]), "the data key is not in the clear");
     }
 
     #[test]
@@ -332,21 +289,19 @@ mod tests {
     fn any_changed_byte_is_noticed() {
         let recipient = Recipient::new().unwrap();
         let two = envelope().rekeyed(&master(1), 8, [6; KEY], &[*recipient.public_key()]).unwrap();
-        for bytes in [format_1(), two.write([1; NONCE])] {
-            let handovers = if bytes.len() == LENGTH_1 { 0 } else { HANDOVER };
-            for at in 0..bytes.len() {
-                let mut changed = bytes.clone();
-                changed[at] ^= 0x10;
-                assert!(Envelope::read(&changed).is_err(), "byte {at}");
-                assert!(Envelope::read(&bytes[..at]).is_err(), "cut at {at}");
-                let end = bytes.len() - 8;
-                if at < end - handovers && !(..at::STORE).contains(&at) {
-                    // Authentication detects the change even if the checksum is recomputed.
-                    let sum = checksum(&changed[..end]).to_le_bytes();
-                    changed[end..].copy_from_slice(&sum);
-                    let opened = Envelope::read(&changed).and_then(|read| Ok(read.open(&master(1))?));
-                    assert!(opened.is_err(), "byte {at} with a checksum");
-                }
+        let bytes = two.write([1; NONCE]);
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 0x10;
+            assert!(Envelope::read(&changed).is_err(), "byte {at}");
+            assert!(Envelope::read(&bytes[..at]).is_err(), "cut at {at}");
+            let end = bytes.len() - 8;
+            if at < end - HANDOVER && !(..at::STORE).contains(&at) {
+                // Authentication detects the change even if the checksum is recomputed.
+                let sum = checksum(&changed[..end]).to_le_bytes();
+                changed[end..].copy_from_slice(&sum);
+                let opened = Envelope::read(&changed).and_then(|read| Ok(read.open(&master(1))?));
+                assert!(opened.is_err(), "byte {at} with a checksum");
             }
         }
     }

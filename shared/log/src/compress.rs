@@ -42,7 +42,6 @@ impl SegmentCompressor {
     }
 
     /// Returns the segments between the newest compressed one and the segment `end`, oldest first.
-    /// Segments of format 1 are never compressed.
     ///
     /// # Errors
     /// `Io` if the operating system reports an error.

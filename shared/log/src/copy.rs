@@ -44,7 +44,7 @@ impl EntryCopy {
     fn known(bytes: Arc<[u8]>) -> Result<EntryCopy, Defect> {
         let entry = EntryRef::open(&bytes, None)?;
         let header = entry.header;
-        if header.length != bytes.len() as u64 || header.kind.is_none() || !header.forms || header.more {
+        if header.length != bytes.len() as u64 || header.kind.is_none() || header.more {
             return Err(Defect::Corrupt("the bytes are not exactly one self-contained entry"));
         }
         let frames: Vec<FrameRef> = entry.frames().collect();
@@ -59,7 +59,7 @@ impl EntryCopy {
     pub fn of(entry: &EntryRef<'_>, (path, offset): (&Path, u64)) -> Result<EntryCopy, LogError> {
         let corrupt = |defect: Defect| defect.at(path, offset);
         entry.check_body().map_err(corrupt)?;
-        if let Some(bytes) = entry.bytes().filter(|_| !entry.header.encrypted && entry.header.forms) {
+        if let Some(bytes) = entry.bytes().filter(|_| !entry.header.encrypted) {
             return EntryCopy::new(bytes.into()).map_err(corrupt);
         }
         let frames: Vec<FrameRef> = entry.frames().collect();

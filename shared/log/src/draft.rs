@@ -60,7 +60,6 @@ impl Draft<'_> {
         let length = |part: &[u8]| part.len() + if encrypted && !part.is_empty() { TAG } else { 0 };
         Header {
             kind: Some(self.kind),
-            forms: true,
             encrypted,
             length: 0,
             version,

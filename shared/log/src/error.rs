@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use maniac_base::{Kind, Unreadable, Version};
+use maniac_base::{Kind, Unreadable, UnsupportedFormat, Version};
 use maniac_crypto::KeyId;
 
 /// A failure to open, read or write a log.
@@ -17,17 +17,13 @@ pub enum LogError {
         /// A description of the problem.
         reason: String,
     },
-    /// A file has a newer format than this build supports.
-    #[error(
-        "{path} needs a newer Maniac: it was written in format {found}, and this one reads up to format {supported}"
-    )]
-    NewerFormat {
-        /// The affected file or store.
+    /// The file has a format that this build does not read.
+    #[error("{path} {format}")]
+    Format {
+        /// The affected file.
         path: PathBuf,
-        /// The format of the file.
-        found: u32,
-        /// The newest format that this build reads.
-        supported: u32,
+        /// Its format.
+        format: UnsupportedFormat,
     },
     /// A segment requires features that this build lacks.
     #[error("{path} needs a newer Maniac: it uses features {features:#x} of the format, which this one does not know")]
@@ -189,7 +185,7 @@ impl LogError {
     pub fn kind(&self) -> Kind {
         match self {
             LogError::NotAStore { .. } | LogError::Purged { .. } => Kind::NotFound,
-            LogError::NewerFormat { .. }
+            LogError::Format { .. }
             | LogError::NewerFeatures { .. }
             | LogError::NewerEntry { .. }
             | LogError::OtherBuild { .. } => Kind::NewerFormat,
@@ -221,7 +217,7 @@ impl LogError {
     pub fn unreadable(path: &Path) -> impl Fn(Unreadable) -> LogError {
         let path = path.to_owned();
         move |unreadable| match unreadable {
-            Unreadable::Newer { found, supported } => LogError::NewerFormat { path: path.clone(), found, supported },
+            Unreadable::Format(format) => LogError::Format { path: path.clone(), format },
             Unreadable::Corrupt(reason) => LogError::corrupt(&path, 0, reason),
         }
     }

@@ -26,20 +26,19 @@ use std::sync::atomic::{AtomicU32, AtomicU64, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use maniac_base::{StoreId, Version};
+use maniac_base::{LittleEndian, StoreId, Version};
 use maniac_disk::{CUTS, Disk, HEAD_BYTES, HeadWords, Open, SLOTS, Slot, Words};
 
 use crate::claims::{Claims, SharedFile};
 use crate::error::LogError;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"MANIHEAD");
-/// The protocol version. 2 belonged to log format 1; 3 and 4 kept the append lock in `LOCK`; 5 and
-/// 6 had no flag for key rotation; 7 and 9 had no claims.
+/// The version of the layout and of its protocol.
 const FORMAT: u64 = 10;
 /// The same layout for a cluster's log. Its number keeps builds without cluster support out.
 const REPLICA_FORMAT: u64 = 11;
-/// The length of format 1, whose words are a prefix of all later formats.
-const FORMAT_1_BYTES: usize = 112;
+/// The length of the leading words, which have the same meaning in every format.
+const COMMON_BYTES: usize = 112;
 /// Bits of the word `appending`.
 const APPENDING: u32 = 1;
 const REKEYING: u32 = 2;
@@ -509,7 +508,7 @@ fn read_words(disk: &dyn Disk, dir: &Path) -> Option<(Vec<u64>, u64)> {
     let stat = file.stat().ok()?;
     let mut bytes = vec![0; stat.length.min(HEAD_BYTES as u64) as usize];
     file.read_exact_at(&mut bytes, 0).ok()?;
-    let words = bytes.chunks_exact(8).map(|word| u64::from_le_bytes(word.try_into().expect("eight bytes")));
+    let words = bytes.chunks_exact(8).map(|word| word.u64_at(0));
     Some((words.collect(), stat.identity.1))
 }
 
@@ -545,7 +544,7 @@ pub fn is_of_another_build(disk: &dyn Disk, dir: &Path, store: StoreId) -> bool 
 
 /// Reads this store's `HEAD`, even if it is copied or from an earlier boot.
 pub fn read_stale_head(disk: &dyn Disk, dir: &Path, store: StoreId) -> Option<StaleHead> {
-    let (words, inode) = read_words(disk, dir).filter(|(words, _)| words.len() * 8 >= FORMAT_1_BYTES)?;
+    let (words, inode) = read_words(disk, dir).filter(|(words, _)| words.len() * 8 >= COMMON_BYTES)?;
     (words[0] == MAGIC && words[2..4] == store.halves()).then(|| StaleHead {
         durable: Version(words[11]),
         visible: Version(words[7]),

@@ -64,7 +64,7 @@ pub fn open(disk: &dyn Disk, store: &Path, given: Option<&GivenKey>) -> Result<O
 /// Decrypts the contents of a `KEY` file. `store` is used in error messages.
 ///
 /// # Errors
-/// `KeyMissing` or `WrongKey` if `given` is not its master key; `Corrupt` or `NewerFormat` if it
+/// `KeyMissing` or `WrongKey` if `given` is not its master key; `Corrupt` or `Format` if it
 /// cannot be decoded.
 pub fn open_key_file(store: &Path, bytes: &[u8], given: Option<&GivenKey>) -> Result<OpenEnvelope, LogError> {
     let envelope = Envelope::read(bytes).map_err(LogError::unreadable(&path_of(store)))?;

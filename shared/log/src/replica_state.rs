@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use maniac_base::{StoreId, Term, Version, checksum};
+use maniac_base::{LittleEndian, StoreId, Term, Version, verify_file, with_checksum};
 use maniac_disk::{Disk, read_whole, replace_whole};
 
 use crate::error::LogError;
@@ -117,29 +117,18 @@ impl ReplicaState {
 
     fn decode(bytes: &[u8], id: StoreId, path: &Path) -> Result<ReplicaState, LogError> {
         let corrupt = |offset: usize, reason: &str| LogError::corrupt(path, offset as u64, reason);
-        let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-        let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
-        let point = |at: usize| LogPoint { term: Term(u64_at(at)), version: Version(u64_at(at + 8)) };
-        if bytes.len() < at::NODES + 8 || bytes[..4] != MAGIC {
-            return Err(corrupt(at::MAGIC, "it is not a Raft state file"));
-        }
-        let end = bytes.len() - 8;
-        if checksum(&bytes[..end]) != u64_at(end) {
-            return Err(corrupt(end, "it does not match its checksum"));
-        }
-        if u32_at(at::FORMAT) > FORMAT {
-            let (path, found) = (path.to_owned(), u32_at(at::FORMAT));
-            return Err(LogError::NewerFormat { path, found, supported: FORMAT });
-        }
-        let middle = at::NODES + u32_at(at::LENGTHS) as usize;
-        if middle + u32_at(at::LENGTHS + 4) as usize != end {
+        let point = |at: usize| LogPoint { term: Term(bytes.u64_at(at)), version: Version(bytes.u64_at(at + 8)) };
+        let end = verify_file(bytes, MAGIC, FORMAT..=FORMAT, at::NODES).map_err(LogError::unreadable(path))?.len();
+        let middle = at::NODES + bytes.u32_at(at::LENGTHS) as usize;
+        if middle + bytes.u32_at(at::LENGTHS + 4) as usize != end {
             return Err(corrupt(at::LENGTHS, "its length does not match its header"));
         }
         if bytes[at::STORE..][..16] != id.0.to_be_bytes() {
             return Err(corrupt(at::STORE, "the file belongs to another store"));
         }
         let has = |flag: u8| bytes[at::FLAGS] & flag != 0;
-        let vote = Ballot { term: Term(u64_at(at::VOTE)), node: u64_at(at::VOTE + 8), elected: has(ELECTED) };
+        let vote =
+            Ballot { term: Term(bytes.u64_at(at::VOTE)), node: bytes.u64_at(at::VOTE + 8), elected: has(ELECTED) };
         Ok(ReplicaState {
             vote: has(VOTED).then_some(vote),
             purged: has(PURGED).then(|| point(at::PURGED)),
@@ -150,7 +139,7 @@ impl ReplicaState {
                     .then(|| (point(at::ADOPTED_MEMBERSHIP), bytes[middle..end].to_vec())),
             }),
             joins: has(JOINS),
-            cluster: u32_at(at::CLUSTER),
+            cluster: bytes.u32_at(at::CLUSTER),
         })
     }
 
@@ -187,9 +176,7 @@ impl ReplicaState {
         put(at::LENGTHS, &(nodes[0].len() as u32).to_le_bytes());
         put(at::LENGTHS + 4, &(nodes[1].len() as u32).to_le_bytes());
         out.extend(nodes.concat());
-        let sum = checksum(&out);
-        out.extend_from_slice(&sum.to_le_bytes());
-        out
+        with_checksum(out)
     }
 
     /// Replaces `RAFT` atomically and durably.

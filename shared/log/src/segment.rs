@@ -6,11 +6,11 @@
 use std::borrow::Cow;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
-use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
-use maniac_base::{StoreId, Version, checksum};
+use maniac_base::{LittleEndian, StoreId, Version, checksum, verify_file};
 use maniac_crypto::{Cipher, DataKey, DataKeys, NoKey, Purpose};
 use maniac_disk::{Disk, File, Map, Open};
 use parking_lot::Mutex;
@@ -92,7 +92,6 @@ pub struct Segment {
     pub first: Version,
     /// The id of the store.
     pub store: StoreId,
-    format: AtomicU32,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
     path: PathBuf,
@@ -157,22 +156,15 @@ impl Segment {
                 reason: format!("{} does not start with WALS", path.display()),
             });
         }
-        let u64_at = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
-        let format = u32::from_le_bytes(header[at::FORMAT..][..4].try_into().expect("four bytes"));
-        if checksum(&header[..at::CHECKSUM]) != u64_at(at::CHECKSUM) {
-            return Err(LogError::corrupt(&path, 0, "the header does not match its checksum"));
-        }
-        if format > FORMAT {
-            return Err(LogError::NewerFormat { path: store.to_owned(), found: format, supported: FORMAT });
-        }
-        let features = if format > 1 { u64_at(at::FEATURES) } else { 0 };
+        verify_file(&header, MAGIC, FORMAT..=FORMAT, 0).map_err(LogError::unreadable(&path))?;
+        let features = header.u64_at(at::FEATURES);
         let encrypted = features & ENCRYPTED != 0;
         let known = COMPRESSED | if encrypted { ENCRYPTED | u64::from(u32::MAX) << KEY_SHIFT } else { 0 };
         if features & !known != 0 {
             return Err(LogError::NewerFeatures { path: store.to_owned(), features: features & !known });
         }
-        if u64_at(at::FIRST) != first.0 {
-            let reason = format!("the file's name says version {first}, its header {}", u64_at(at::FIRST));
+        if header.u64_at(at::FIRST) != first.0 {
+            let reason = format!("the file's name says version {first}, its header {}", header.u64_at(at::FIRST));
             return Err(LogError::corrupt(&path, at::FIRST as u64, reason));
         }
         if encrypted != keys.is_some() {
@@ -186,7 +178,7 @@ impl Segment {
             NoKey::Changed(reason) => LogError::NoDataKey { path: store.to_owned(), reason },
         })?;
         let cipher = key.as_ref().map(|key| key.cipher(Purpose::Segment, &header[at::SALT..][..8]));
-        let id = StoreId(u128::from_be_bytes(header[at::STORE..][..16].try_into().expect("sixteen bytes")));
+        let id = StoreId(u128::from_be_bytes(header.array_at(at::STORE)));
         let map = |length: u64| file.map(length as usize).map_err(LogError::io(&path, "map"));
         let contents = match features & COMPRESSED {
             0 => Contents::Plain(map(length.max(GROWING_MAP))?),
@@ -196,11 +188,10 @@ impl Segment {
                 Contents::Compressed(Box::new(entries.map_err(|defect| defect.at(&path, length))?))
             }
         };
-        let created_ms = u64_at(at::CREATED_MS) as i64;
+        let created_ms = header.u64_at(at::CREATED_MS) as i64;
         Ok(Segment {
             first,
             store: id,
-            format: format.into(),
             created_ms,
             path,
             file,
@@ -221,10 +212,6 @@ impl Segment {
     /// Returns true if the entries are encrypted.
     pub fn is_encrypted(&self) -> bool {
         self.cipher.is_some()
-    }
-
-    pub(crate) fn format(&self) -> u32 {
-        self.format.load(Acquire)
     }
 
     /// Returns the number of the data key, if the store is encrypted.
@@ -299,7 +286,7 @@ impl Segment {
         Ok(map.slice(offset as usize, length as usize))
     }
 
-    /// Reads the header, as an uncompressed file has it. The mapping is not used, because a format upgrade can rewrite the header.
+    /// Reads the header, as an uncompressed file has it.
     ///
     /// # Errors
     /// `Io` if the operating system reports an error.
@@ -477,13 +464,6 @@ impl Segment {
         self.file.write_all_at(bytes, offset).map_err(LogError::io(&self.path, "write"))
     }
 
-    /// Upgrades the header of an empty segment to the current format.
-    pub(crate) fn write_header(&self, id: StoreId, first: Version, created_ms: i64) -> Result<(), LogError> {
-        self.write(&header(id, first, created_ms, None), 0)?;
-        self.format.store(FORMAT, Release);
-        Ok(())
-    }
-
     /// Verifies the entry at `offset`, rewrites it to mark its pages dirty, and returns its length.
     pub(crate) fn rewrite(&self, offset: u64) -> Result<u64, LogError> {
         let entry = self.entry(offset)?;
@@ -533,14 +513,10 @@ pub struct SegmentInfo {
 impl SegmentInfo {
     /// Returns `None` unless `file` starts with a valid header of the current format.
     fn decode(file: &[u8]) -> Option<SegmentInfo> {
-        let header = file.first_chunk::<{ HEADER as usize }>()?;
-        let number = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
-        let is_valid = header[..4] == MAGIC
-            && header[at::FORMAT..][..4] == FORMAT.to_le_bytes()
-            && checksum(&header[..at::CHECKSUM]) == number(at::CHECKSUM);
-        let features = number(at::FEATURES);
-        is_valid.then(|| SegmentInfo {
-            created_ms: number(at::CREATED_MS) as i64,
+        let header = verify_file(file.get(..HEADER as usize)?, MAGIC, FORMAT..=FORMAT, 0).ok()?;
+        let features = header.u64_at(at::FEATURES);
+        Some(SegmentInfo {
+            created_ms: header.u64_at(at::CREATED_MS) as i64,
             is_compressed: features & COMPRESSED != 0,
             key: (features & ENCRYPTED != 0).then_some((features >> KEY_SHIFT) as u32),
         })

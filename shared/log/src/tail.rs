@@ -19,7 +19,7 @@ use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd, TruncationCount};
 use crate::recover::has_entry_after;
-use crate::segment::{self, FORMAT, Segment, TARGET_BYTES};
+use crate::segment::{self, Segment, TARGET_BYTES};
 use crate::sync::Syncer;
 
 /// The guarantee that holds when a commit returns, as in `PRAGMA synchronous`.
@@ -163,15 +163,9 @@ impl Tail {
         // A segment is named after its first version, so an empty one cannot have a successor.
         let empty = start.position == segment::HEADER;
         let is_single = entries.len() == 1;
-        // Formats are not mixed: a segment of an older format is closed, or upgraded if empty.
-        let older = segment.format() < FORMAT;
-        if older && empty {
-            segment.write_header(self.files.id(), segment.first, segment.created_ms)?;
-            self.syncer.sync_segment(&segment)?;
-        }
         let newest_key = self.files.keys().map(|keys| keys.newest_number());
         let old_key = segment.key() < newest_key;
-        let full = !empty && (older || old_key || start.position + bytes > TARGET_BYTES);
+        let full = !empty && (old_key || start.position + bytes > TARGET_BYTES);
         // Several small entries are combined into one write.
         let gathered = (!is_single && bytes <= SMALL).then(|| RefCell::new(Vec::with_capacity(bytes as usize)));
         for (header, draft, prepared) in entries {

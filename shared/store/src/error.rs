@@ -174,7 +174,7 @@ impl From<ChunkError> for StoreError {
             ChunkError::Io { path, action, source } => LogError::Io { path, action, source },
             ChunkError::Corrupt { path, offset, reason } => LogError::Corrupt { path, offset, reason },
             ChunkError::NoDataKey { path, reason } => LogError::NoDataKey { path, reason },
-            ChunkError::NewerFormat { path, found, supported } => LogError::NewerFormat { path, found, supported },
+            ChunkError::Format { path, format } => LogError::Format { path, format },
         };
         log.into()
     }
@@ -221,8 +221,8 @@ impl StoreError {
         }
     }
 
-    /// Turns a failed read into `None`. A newer format remains an error, because ignoring such a
-    /// file could lose data.
+    /// Turns a failed read into `None`. An unsupported format remains an error, because ignoring
+    /// such a file could lose data.
     pub(crate) fn readable<T>(read: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
         match read {
             Err(error) if error.kind() == Kind::NewerFormat => Err(error),

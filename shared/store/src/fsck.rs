@@ -48,10 +48,7 @@ impl FsckIssue {
             StoreError::Log(LogError::Io { path, action, source }) => {
                 (path, None, format!("cannot {action}: {source}"))
             }
-            StoreError::Log(LogError::NewerFormat { path, found, supported }) => {
-                let reason = format!("it is of format {found}, and this Maniac reads up to format {supported}");
-                (path, None, reason)
-            }
+            StoreError::Log(LogError::Format { path, format }) => (path, None, format!("it {format}")),
             other => (store.to_owned(), None, other.to_string()),
         };
         let file = path.strip_prefix(store).map(Path::to_owned).unwrap_or(path);

@@ -63,7 +63,7 @@ impl Store {
     ///
     /// # Errors
     /// `NotFound` or `PlainFile` if there is no store, `BadKey` if the key cannot be loaded, and
-    /// `Log` for a wrong key, a newer format, corruption or an I/O error.
+    /// `Log` for a wrong key, an unsupported format, corruption or an I/O error.
     pub fn open_with(path: &Path, options: OpenOptions, key: &KeyChoice) -> Result<Arc<Store>, StoreError> {
         let bad_key = |reason| StoreError::BadKey { path: path.to_owned(), reason };
         let key = key.find().map_err(bad_key)?;
@@ -183,8 +183,8 @@ fn not_a_store(path: &Path, reason: impl Into<String>) -> StoreError {
     LogError::NotAStore { path: path.to_owned(), reason: reason.into() }.into()
 }
 
-/// Opens the store read-only to refuse a newer format before recovery modifies it. Other errors are
-/// left for recovery to repair or report.
+/// Opens the store read-only to refuse an unsupported format before recovery modifies it. Other
+/// errors are left for recovery to repair or report.
 fn check_format(disk: &Arc<dyn Disk>, path: &Path, key: Option<&GivenKey>) -> Result<(), StoreError> {
     let log = Log::open_to_read(disk.clone(), path.to_owned(), key).map_err(StoreError::from);
     match log.and_then(|log| Store::from_log(Arc::new(log), OpenOptions::default())) {

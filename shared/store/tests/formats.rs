@@ -1,4 +1,4 @@
-//! Newer formats, entries without effect, and logs whose start is missing.
+//! Unsupported formats, entries without effect, and logs whose start is missing.
 
 #![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
 
@@ -140,15 +140,14 @@ fn a_newer_format_or_feature_is_refused_by_name() {
     refused(&path, "written in format 7, and this one reads up to format 2");
     write(41, 1);
     refused(&path, "features 0x100 of the format");
-    // Format 1 did not use that field.
     write(4, 2);
     open_at(&path).unwrap();
 }
 
-/// A checkpoint or key file of a newer format is refused even if the log is complete, because the
-/// newer build would miss writes that ignored it.
+/// A file of an older or a newer format is refused. That holds for a checkpoint even if the log is
+/// complete, because the other build would miss writes that ignored it.
 #[test]
-fn a_newer_format_beside_the_log_is_refused_by_name() {
+fn each_file_of_another_format_is_refused_by_name() {
     let dir = tempfile::tempdir().unwrap();
     let key = KeyChoice::File(dir.path().join("key"));
     std::fs::write(dir.path().join("key"), [7; 32]).unwrap();
@@ -160,7 +159,7 @@ fn a_newer_format_beside_the_log_is_refused_by_name() {
         commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
         store.checkpointer().run().unwrap().unwrap();
         drop(store);
-        let directories = [path.clone(), path.join("catalog"), path.join("chunks")];
+        let directories = [path.clone(), path.join("log"), path.join("catalog"), path.join("chunks")];
         let files =
             directories.iter().flat_map(|dir| std::fs::read_dir(dir).unwrap()).map(|entry| entry.unwrap().path());
         let has_format = |file: &PathBuf| {
@@ -169,29 +168,29 @@ fn a_newer_format_beside_the_log_is_refused_by_name() {
             name == "KEY"
                 || file.starts_with(path.join("catalog")) && name.ends_with(".manifest")
                 || name.ends_with(".pack")
+                || name == "0000000000000001.wals"
         };
         let files: Vec<PathBuf> = files.filter(has_format).collect();
-        assert_eq!(files.len(), if name == "plain" { 2 } else { 3 });
-        for file in &files {
+        assert_eq!(files.len(), if name == "plain" { 3 } else { 4 });
+        let formats = [(1_u32, "has format 1, which precedes Maniac 0.1.0: export"), (99, "written in format 99")];
+        for (file, (format, reason)) in files.iter().flat_map(|file| formats.map(|format| (file, format))) {
             let whole = std::fs::read(file).unwrap();
-            let mut newer = whole.clone();
-            newer[4..8].copy_from_slice(&99u32.to_le_bytes());
-            // A pack's header has a checksum of its own, which ends it.
-            let end = if file.extension().is_some_and(|extension| extension == "pack") { 64 } else { newer.len() };
-            let sum = checksum(&newer[..end - 8]);
-            newer[end - 8..end].copy_from_slice(&sum.to_le_bytes());
-            std::fs::write(file, &newer).unwrap();
+            let mut other = whole.clone();
+            other[4..8].copy_from_slice(&format.to_le_bytes());
+            // The header of a pack or a segment ends with a checksum of its own.
+            let has_header = file.extension().is_some_and(|extension| extension == "pack" || extension == "wals");
+            let end = if has_header { 64 } else { other.len() };
+            let sum = checksum(&other[..end - 8]);
+            other[end - 8..end].copy_from_slice(&sum.to_le_bytes());
+            std::fs::write(file, &other).unwrap();
             let error = open(&path).err().unwrap_or_else(|| panic!("{} is passed over", file.display()));
             assert_eq!(error.kind(), Kind::NewerFormat, "{error}");
-            assert!(error.to_string().contains("written in format 99"), "{error}");
-            assert!(std::fs::read(file).unwrap() == newer, "{} was touched", file.display());
+            let (error, name) = (error.to_string(), file.strip_prefix(&path).unwrap());
+            assert!(error.contains(name.to_str().unwrap()) && error.contains(reason), "{error}");
+            assert!(std::fs::read(file).unwrap() == other, "{} was touched", file.display());
             if !file.ends_with("KEY") {
                 let issues = fsck(&path, OpenOptions::default(), &key).unwrap();
-                let name = file.strip_prefix(&path).unwrap();
-                assert!(
-                    issues.iter().any(|issue| issue.file == name && issue.reason.contains("format 99")),
-                    "{issues:?}"
-                );
+                assert!(issues.iter().any(|issue| issue.file == name && issue.reason.contains(reason)), "{issues:?}");
             }
             std::fs::write(file, &whole).unwrap();
         }

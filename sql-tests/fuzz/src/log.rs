@@ -14,8 +14,6 @@ use crate::edit::Input;
 
 const SEGMENT: &str = "log/0000000000000001.wals";
 const SEGMENT_HEADER: usize = 64;
-/// A segment of format 1.
-const FORMAT_1: &[u8] = include_bytes!("../../fixtures/format-1/log/0000000000000001.wals");
 
 /// The files of a small store: some transactions on two branches, one of them on both at once, a
 /// branch that was renamed and one that was dropped.
@@ -95,9 +93,6 @@ pub(crate) fn commit(store: &Arc<Store>, branches: &[BranchId], fill: u8) {
 pub fn log(data: &[u8]) {
     let Some((how, rest)) = data.split_first() else { return };
     let (mut segment, head) = VALID.clone();
-    if how & 0x40 != 0 {
-        segment = FORMAT_1.to_vec();
-    }
     match how % 16 {
         0 => segment = rest.to_vec(),
         1 => {
@@ -165,14 +160,8 @@ fn repair_checksums(segment: &mut [u8]) {
     let mut at = SEGMENT_HEADER;
     while at + 96 < segment.len() {
         let entry = &mut segment[at..];
-        // Entries of format 1 lack a flag, and the end of the header.
-        let header: usize = if entry[5] & 8 != 0 {
-            128
-        } else if entry[5] & 4 != 0 {
-            96
-        } else {
-            88
-        };
+        // An encrypted entry has a longer header.
+        let header: usize = if entry[5] & 8 != 0 { 128 } else { 96 };
         let end = header.saturating_add(number(entry, 60).saturating_mul(8));
         let length = number(entry, 8);
         if entry.len() < end.saturating_add(8) || length < end {

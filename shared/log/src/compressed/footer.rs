@@ -1,6 +1,6 @@
 //! The end of a compressed segment: the table of its blocks, and the footer.
 
-use maniac_base::{Version, checksum};
+use maniac_base::{LittleEndian, Version, checksum, with_checksum};
 
 use crate::entry::Defect;
 
@@ -51,8 +51,7 @@ impl Footer {
             out.extend_from_slice(&block.checksum.to_le_bytes());
         }
         out.extend_from_slice(&self.encode());
-        out.extend_from_slice(&checksum(&out).to_le_bytes());
-        out
+        with_checksum(out)
     }
 
     /// Decodes the end of `file`, whose first block starts at the offset `start`.
@@ -60,14 +59,13 @@ impl Footer {
         const INVALID: Defect = Defect::Corrupt("the block table of a compressed segment is missing or corrupt");
         let (rest, sum) = file.split_last_chunk::<CHECKSUM>().ok_or(INVALID)?;
         let (before, fields) = rest.split_last_chunk::<FOOTER>().ok_or(INVALID)?;
-        let number = |at: usize| u64::from_le_bytes(fields[at..at + 8].try_into().expect("eight bytes"));
         let footer = Footer {
-            salt: fields[..16].try_into().expect("sixteen bytes"),
-            original_bytes: number(16),
-            head_bytes: number(24),
-            content_bytes: number(32),
-            last: Version(number(40)),
-            time_ms: number(48) as i64,
+            salt: fields.array_at(0),
+            original_bytes: fields.u64_at(16),
+            head_bytes: fields.u64_at(24),
+            content_bytes: fields.u64_at(32),
+            last: Version(fields.u64_at(40)),
+            time_ms: fields.u64_at(48) as i64,
         };
         let table_bytes = footer.content_bytes.div_ceil(BLOCK_BYTES) as usize * ITEM;
         let table = before.len().checked_sub(table_bytes).ok_or(INVALID)?;
@@ -76,10 +74,10 @@ impl Footer {
         }
         let mut end = start;
         let blocks = before[table..].as_chunks::<ITEM>().0.iter().map(|item| {
-            let length = u32::from_le_bytes(item[..4].try_into().expect("four bytes"));
+            let length = item.u32_at(0);
             let offset = end;
             end += u64::from(length);
-            StoredBlock { offset, length, checksum: u64::from_le_bytes(item[4..].try_into().expect("eight bytes")) }
+            StoredBlock { offset, length, checksum: item.u64_at(4) }
         });
         let blocks = blocks.collect();
         if end == table as u64 { Ok((footer, blocks)) } else { Err(INVALID) }

@@ -1,10 +1,10 @@
 //! Verifies a possibly incomplete entry. Uses reads, not the mapping, because the file may change.
 
-use maniac_base::{Checksum, checksum};
+use maniac_base::{Checksum, LittleEndian, checksum};
 
 use super::frame::{ITEM, Stored, frame_bytes};
 use super::header::{HEADER, Header};
-use super::layout::{CHECKSUM, Defect, read_u64};
+use super::layout::{CHECKSUM, Defect};
 use crate::error::LogError;
 
 /// Reads bytes of the entry, from an offset in it.
@@ -40,7 +40,7 @@ pub fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError>
     head.resize(header.frames_start() as usize, 0);
     read(0, &mut head)?;
     let (head, sum) = head.split_at(head.len() - CHECKSUM);
-    if checksum(head) != read_u64(sum) {
+    if checksum(head) != sum.u64_at(0) {
         return Ok(broken(sum));
     }
     if let Err(defect) = header.check_understood(head) {
@@ -50,7 +50,7 @@ pub fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError>
     let mut offset = header.frames_start();
     let mut frame = Vec::new();
     for item in head[header.size()..].chunks_exact(ITEM) {
-        let stored = Stored::from_item(item, header.forms, header.page_size);
+        let stored = Stored::from_item(item);
         match stored.check(header.page_size) {
             Err(newer @ Defect::Newer(..)) if header.kind.is_some() => return Ok(Checked::Newer(newer)),
             Err(Defect::Corrupt(_)) if header.kind.is_some() => return Ok(Checked::Corrupt),
@@ -62,7 +62,7 @@ pub fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError>
         }
         read(offset, &mut frame)?;
         let (bytes, sum) = frame.split_at(frame.len() - CHECKSUM);
-        if checksum(bytes) != read_u64(sum) {
+        if checksum(bytes) != sum.u64_at(0) {
             return Ok(broken(sum));
         }
         body.with(sum);
@@ -85,5 +85,5 @@ pub fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError>
 
 /// Classifies a checksum mismatch by the stored checksum.
 fn broken(sum: &[u8]) -> Checked {
-    if read_u64(sum) == 0 { Checked::Unwritten } else { Checked::Corrupt }
+    if sum.u64_at(0) == 0 { Checked::Unwritten } else { Checked::Corrupt }
 }

@@ -1,9 +1,9 @@
 //! Frames, each of which stores one page of an entry.
 
-use maniac_base::{PageNo, checksum};
+use maniac_base::{LittleEndian, PageNo, strip_checksum};
 use maniac_crypto::TAG;
 
-use super::layout::{CHECKSUM, Defect, pad8, read_u64};
+use super::layout::{CHECKSUM, Defect, pad8};
 
 /// The size of an item of the frame list in bytes.
 pub(super) const ITEM: usize = 8;
@@ -77,13 +77,9 @@ impl Stored {
         if fits { Ok(()) } else { Err(Defect::Corrupt("a page has an invalid stored length")) }
     }
 
-    /// Decodes an item of the frame list. In format 1, the length implied the form.
-    pub(super) fn from_item(item: &[u8], forms: bool, page_size: u32) -> Stored {
-        let item = u32::from_le_bytes(item[4..8].try_into().expect("four bytes"));
-        match forms || item == page_size || item > BYTES {
-            true => Stored(item),
-            false => Stored::new(Form::Difference, item as usize),
-        }
+    /// Decodes an item of the frame list.
+    pub(super) fn from_item(item: &[u8]) -> Stored {
+        Stored(item.u32_at(4))
     }
 
     pub(super) fn item(self) -> u32 {
@@ -115,9 +111,6 @@ pub fn frame_bytes(stored: Stored) -> u64 {
 
 /// Verifies a frame's checksum, and returns its stored bytes.
 pub fn check_frame(frame: &[u8], stored: Stored) -> Result<&[u8], Defect> {
-    let (bytes, sum) = frame.split_at(frame.len() - CHECKSUM);
-    if checksum(bytes) != read_u64(sum) {
-        return Err(Defect::Corrupt("a page does not match its checksum"));
-    }
+    let bytes = strip_checksum(frame).ok_or(Defect::Corrupt("a page does not match its checksum"))?;
     Ok(&bytes[..stored.bytes() as usize])
 }

@@ -1,6 +1,6 @@
 //! The fixed part of an entry.
 
-use maniac_base::{BranchId, PageNo, Term, Version, checksum};
+use maniac_base::{BranchId, LittleEndian, PageNo, Term, Version, with_checksum};
 use maniac_crypto::{NONCE, Nonce, TAG};
 
 use super::frame::{ITEM, Stored};
@@ -10,13 +10,11 @@ use crate::cipher::{ENCRYPTION_HEADER_BYTES, EntryContext};
 
 /// The size of an unencrypted header in bytes.
 pub const HEADER: usize = 96;
-/// The size in format 1, which had no forms of parts.
-pub(super) const HEADER_1: usize = 88;
 /// Flag: the changesets are omitted, and must be derived from the pages.
 const DERIVED: u8 = 1;
 /// Flag: the next entry belongs to the same atomic group.
 const MORE: u8 = 2;
-/// Flag: the forms of pages and parts are recorded. It is clear in format 1.
+/// Flag: the forms of pages and parts are recorded. It is set in every entry.
 const FORMS: u8 = 4;
 /// Flag: pages and parts are encrypted, and the header also has a nonce and a tag.
 const ENCRYPTED: u8 = 8;
@@ -57,8 +55,6 @@ mod at {
 pub struct Header {
     /// `None` for an unknown kind that may be skipped.
     pub kind: Option<EntryKind>,
-    /// True if the entry records the forms of its pages and parts; false in format 1.
-    pub forms: bool,
     /// True if the pages and parts are encrypted.
     pub encrypted: bool,
     /// The length of the whole entry in bytes; a multiple of 8.
@@ -137,11 +133,7 @@ impl Header {
 
     /// Returns the size of the header in bytes.
     pub(super) fn size(&self) -> usize {
-        match (self.encrypted, self.forms) {
-            (true, _) => HEADER + ENCRYPTION_HEADER_BYTES,
-            (false, true) => HEADER,
-            (false, false) => HEADER_1,
-        }
+        if self.encrypted { HEADER + ENCRYPTION_HEADER_BYTES } else { HEADER }
     }
 
     /// Returns the byte offset of the first frame in the entry.
@@ -193,31 +185,18 @@ impl Header {
             head.extend_from_slice(&page.0.to_le_bytes());
             head.extend_from_slice(&stored.item().to_le_bytes());
         }
-        if let Some((context, nonce)) = cipher {
-            self.sign_head(&mut head, context, nonce);
-        }
-        let sum = checksum(&head);
-        head.extend_from_slice(&sum.to_le_bytes());
-        head
+        self.finish_head(head, cipher)
     }
 
-    /// Stores the nonce and the authentication tag in an otherwise complete head.
-    fn sign_head(&self, head: &mut [u8], context: EntryContext<'_>, nonce: Nonce) {
-        head[at::NONCE..][..NONCE].copy_from_slice(&nonce);
-        let tag = context.head_tag(nonce, &head[..at::TAG], &head[self.size()..]);
-        head[at::TAG..][..TAG].copy_from_slice(&tag);
-    }
-
-    /// Returns the head of the entry in `bytes` with its checksum. An encrypted one is authenticated
-    /// for the given key and position.
-    pub(super) fn finished_head(&self, bytes: &[u8], cipher: Option<(EntryContext<'_>, Nonce)>) -> Vec<u8> {
-        let mut head = bytes[..self.head_bytes()].to_vec();
+    /// Appends the checksum to a header and its frame list. An encrypted head first gets its nonce,
+    /// and is authenticated for the given key and position.
+    pub(super) fn finish_head(&self, mut head: Vec<u8>, cipher: Option<(EntryContext<'_>, Nonce)>) -> Vec<u8> {
         if let Some((context, nonce)) = cipher {
-            self.sign_head(&mut head, context, nonce);
+            head[at::NONCE..][..NONCE].copy_from_slice(&nonce);
+            let tag = context.head_tag(nonce, &head[..at::TAG], &head[self.size()..]);
+            head[at::TAG..][..TAG].copy_from_slice(&tag);
         }
-        let sum = checksum(&head);
-        head.extend_from_slice(&sum.to_le_bytes());
-        head
+        with_checksum(head)
     }
 
     /// Appends the head of the entry in `bytes` to `out`, with zeroes for its authentication tag.
@@ -272,7 +251,7 @@ impl Header {
 
     /// Returns the nonce of the encrypted entry that starts at `bytes`.
     pub(super) fn nonce(bytes: &[u8]) -> Nonce {
-        bytes[at::NONCE..][..NONCE].try_into().expect("twelve bytes")
+        bytes.array_at(at::NONCE)
     }
 
     /// Verifies the tag of the head in `bytes`, which also proves the entry's position.
@@ -287,33 +266,33 @@ impl Header {
     /// Decodes a header and validates its lengths. After verifying the checksum, the caller must
     /// call `check_understood`.
     pub(super) fn decode(bytes: &[u8]) -> Result<Header, Defect> {
-        let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-        let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
-        if u32_at(at::MAGIC) != MAGIC {
+        if bytes.u32_at(at::MAGIC) != MAGIC {
             return Err(Defect::Corrupt("an entry does not start with its magic"));
         }
         let flags = bytes[at::FLAGS];
+        if flags & FORMS == 0 {
+            return Err(Defect::Corrupt("an entry lacks a required flag"));
+        }
         let header = Header {
             kind: EntryKind::from_byte(bytes[at::KIND]).unwrap_or(None),
-            forms: flags & FORMS != 0,
-            encrypted: flags & (FORMS | ENCRYPTED) == FORMS | ENCRYPTED,
-            length: u64_at(at::LENGTH),
-            version: Version(u64_at(at::VERSION)),
-            term: Term(u64_at(at::TERM)),
-            base: Version(u64_at(at::BASE)),
-            time_ms: u64_at(at::TIME_MS) as i64,
-            branch: BranchId(u32_at(at::BRANCH)),
-            page_size: u32_at(at::PAGE_SIZE),
-            page_count: u32_at(at::PAGE_COUNT),
-            frames: u32_at(at::FRAMES),
-            changeset_len: u64_at(at::CHANGESET),
-            schema_len: u32_at(at::SCHEMA),
-            note_len: u32_at(at::NOTE),
-            frame_bytes: u64_at(at::FRAME_BYTES),
+            encrypted: flags & ENCRYPTED != 0,
+            length: bytes.u64_at(at::LENGTH),
+            version: Version(bytes.u64_at(at::VERSION)),
+            term: Term(bytes.u64_at(at::TERM)),
+            base: Version(bytes.u64_at(at::BASE)),
+            time_ms: bytes.u64_at(at::TIME_MS) as i64,
+            branch: BranchId(bytes.u32_at(at::BRANCH)),
+            page_size: bytes.u32_at(at::PAGE_SIZE),
+            page_count: bytes.u32_at(at::PAGE_COUNT),
+            frames: bytes.u32_at(at::FRAMES),
+            changeset_len: bytes.u64_at(at::CHANGESET),
+            schema_len: bytes.u32_at(at::SCHEMA),
+            note_len: bytes.u32_at(at::NOTE),
+            frame_bytes: bytes.u64_at(at::FRAME_BYTES),
             derived: flags & DERIVED != 0,
             fast_forward: flags & FAST_FORWARD != 0,
             more: flags & MORE != 0,
-            unsynced: u16::from_le_bytes(bytes[at::UNSYNCED..][..2].try_into().expect("two bytes")),
+            unsynced: u16::from_le_bytes(bytes.array_at(at::UNSYNCED)),
         };
         // Validate the geometry before adding it up: the two long lengths could overflow the sums
         // below.
@@ -342,8 +321,7 @@ impl Header {
         }
         let [schema, changeset, note] = self.part_forms();
         let expected = [schema, changeset, note, 0, 0, 0, 0, 0];
-        let forms: &[u8] = if self.forms { &bytes[at::PART_FORMS..HEADER] } else { &[] };
-        match forms.iter().zip(expected).find(|(form, expected)| *form != expected) {
+        match bytes[at::PART_FORMS..HEADER].iter().zip(expected).find(|(form, expected)| *form != expected) {
             Some((form, _)) => Err(Defect::Newer("a part of an entry of form", *form)),
             None => Ok(()),
         }

@@ -39,7 +39,3 @@ pub enum Part {
 pub const fn pad8(n: u64) -> u64 {
     n.div_ceil(8) * 8
 }
-
-pub fn read_u64(bytes: &[u8]) -> u64 {
-    u64::from_le_bytes(bytes[..8].try_into().expect("eight bytes"))
-}

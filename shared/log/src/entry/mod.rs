@@ -8,7 +8,7 @@
 //!
 //! The head checksum covers the header and the frame list, so a store can be indexed without
 //! reading pages. The body checksum covers the frames' checksums and the rest of the body. Integers
-//! are little-endian. The header has 88 bytes in format 1, and 128 in encrypted entries.
+//! are little-endian. The header of an encrypted entry has 128 bytes.
 
 mod check;
 mod frame;
@@ -20,7 +20,7 @@ mod write;
 
 use std::borrow::Cow;
 
-use maniac_base::{Checksum, PageNo, checksum};
+use maniac_base::{Checksum, LittleEndian, PageNo, checksum};
 use maniac_crypto::{Cipher, NONCE, Nonce};
 
 use crate::cipher::{EntryCipher, EntryContext, Piece};
@@ -29,7 +29,7 @@ pub use check::{Checked, check};
 pub use frame::{Form, FrameRef, Stored, check_frame, frame_bytes};
 pub use header::{HEADER, Header};
 pub use kind::EntryKind;
-use layout::{CHECKSUM, Part, read_u64};
+use layout::{CHECKSUM, Part};
 pub use layout::{Defect, MAGIC};
 pub use notes::{BranchNote, TagNote, TransactionNote};
 pub use write::BodyWriter;
@@ -77,7 +77,7 @@ impl<'a> EntryRef<'a> {
         }
         let bytes = &bytes[..header.length as usize];
         let end = header.head_end() as usize;
-        if checksum(&bytes[..end]) != read_u64(&bytes[end..]) {
+        if checksum(&bytes[..end]) != bytes.u64_at(end) {
             return Err(Defect::Corrupt("an entry's head does not match its checksum"));
         }
         header.check_understood(bytes)?;
@@ -96,7 +96,7 @@ impl<'a> EntryRef<'a> {
     /// result may be used.
     pub(crate) fn of_head(bytes: &'a [u8], is_encrypted: bool) -> Result<EntryRef<'a>, Defect> {
         const INCOMPLETE: Defect = Defect::Corrupt("an entry's head is incomplete");
-        let header = Header::decode(bytes.get(..header::HEADER_1).ok_or(INCOMPLETE)?)?;
+        let header = Header::decode(bytes.get(..HEADER).ok_or(INCOMPLETE)?)?;
         let bytes = bytes.get(..header.head_bytes()).ok_or(INCOMPLETE)?;
         header.check_understood(bytes)?;
         if header.kind.is_none() || header.encrypted != is_encrypted {
@@ -158,7 +158,7 @@ impl<'a> EntryRef<'a> {
         }
         let end = self.header.body_end() as usize;
         let sum = sum.with(&self.bytes[self.header.parts_start() as usize..end]).value();
-        if sum != read_u64(&self.bytes[end..]) {
+        if sum != self.bytes.u64_at(end) {
             return Err(Defect::Corrupt("an entry's body does not match its checksum"));
         }
         Ok(())
@@ -186,7 +186,8 @@ impl<'a> EntryRef<'a> {
     ) -> Result<(), E> {
         self.check_body().map_err(failed)?;
         let pieces = cipher.map(|(context, nonce)| EntryCipher { cipher: context.cipher, nonce });
-        let mut writer = BodyWriter::new(self.header.finished_head(self.bytes, cipher), sink);
+        let head = self.header.finish_head(self.bytes[..self.header.head_bytes()].to_vec(), cipher);
+        let mut writer = BodyWriter::new(head, sink);
         for frame in self.frames() {
             let page = self.frame(&frame).map_err(failed)?;
             writer.page(|buffer| match pieces {
@@ -210,12 +211,11 @@ impl<'a> EntryRef<'a> {
 
     /// Returns the frames in ascending page order.
     pub fn frames(&self) -> impl Iterator<Item = FrameRef> + 'a {
-        let Header { forms, page_size, .. } = self.header;
         let list = &self.bytes[self.header.size()..self.header.head_end() as usize];
         let mut offset = self.header.frames_start();
         list.chunks_exact(frame::ITEM).map(move |item| {
-            let page = PageNo(u32::from_le_bytes(item[..4].try_into().expect("four bytes")));
-            let frame = FrameRef { page, stored: Stored::from_item(item, forms, page_size), offset };
+            let page = PageNo(item.u32_at(0));
+            let frame = FrameRef { page, stored: Stored::from_item(item), offset };
             offset = offset.saturating_add(frame.bytes());
             frame
         })

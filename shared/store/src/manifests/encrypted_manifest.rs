@@ -9,7 +9,7 @@
 
 use std::path::{Path, PathBuf};
 
-use maniac_base::{Unreadable, Version, checksum};
+use maniac_base::{LittleEndian, Unreadable, Version, verify_file, with_checksum};
 use maniac_chunk::{Salt, pack_path, salt_of};
 use maniac_crypto::{DataKeys, NONCE, Purpose, TAG, fresh_nonce};
 use maniac_disk::{Disk, Open};
@@ -18,10 +18,8 @@ use maniac_log::StoreId;
 use crate::error::StoreError;
 
 const MAGIC: [u8; 4] = *b"MCSE";
-/// In format 1, the header ended before the key number, which was always 0.
 const FORMAT: u32 = 2;
 const HEADER: usize = 56;
-const HEADER_1: usize = 48;
 const SALT: usize = 16;
 
 mod at {
@@ -49,21 +47,14 @@ pub fn encrypt(plain: &[u8], packs: &[Salt], version: Version, keys: &dyn DataKe
     let (header, body) = out.split_at_mut(HEADER);
     let tag = key.cipher(Purpose::Manifest, &salt).encrypt([0; NONCE], header, body);
     out.extend_from_slice(&tag);
-    let sum = checksum(&out);
-    out.extend_from_slice(&sum.to_le_bytes());
-    out
+    with_checksum(out)
 }
 
 /// Returns the data key number of a manifest file, or `None` if it cannot be read.
 pub fn key_of(disk: &dyn Disk, path: &Path) -> Option<u32> {
     let mut header = [0; HEADER];
     disk.open(path, Open::Read).and_then(|file| file.read_exact_at(&mut header, 0)).ok()?;
-    Some(key_number(&header))
-}
-
-fn key_number(bytes: &[u8]) -> u32 {
-    let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-    if u32_at(at::FORMAT) == 1 { 0 } else { u32_at(at::KEY) }
+    Some(header.u32_at(at::KEY))
 }
 
 /// Returns the plaintext manifest and the salts of its packs.
@@ -73,22 +64,12 @@ pub fn decrypt(
     version: Version,
     keys: &dyn DataKeys,
 ) -> Result<(Vec<u8>, Vec<Salt>), Unreadable> {
-    if bytes.len() < HEADER + TAG + 8 || bytes[..4] != MAGIC {
-        return Err("there is no manifest of an encrypted store here".into());
-    }
-    let (bytes, sum) = bytes.split_at(bytes.len() - 8);
-    if checksum(bytes).to_le_bytes() != sum {
-        return Err("a manifest does not match its checksum".into());
-    }
-    let format = u32::from_le_bytes(bytes[at::FORMAT..][..4].try_into().expect("four bytes"));
-    if format > FORMAT {
-        return Err(Unreadable::Newer { found: format, supported: FORMAT });
-    }
+    let bytes = verify_file(bytes, MAGIC, FORMAT..=FORMAT, HEADER + TAG)?;
     if bytes[at::STORE..][..16] != id.0.to_be_bytes() || bytes[at::VERSION..][..8] != version.0.to_le_bytes() {
         return Err("the manifest belongs to another store, or has been put in another's place".into());
     }
-    let (header, body) = bytes.split_at(if format == 1 { HEADER_1 } else { HEADER });
-    let key = keys.numbered(key_number(bytes)).map_err(|no_key| no_key.to_string())?;
+    let (header, body) = bytes.split_at(HEADER);
+    let key = keys.numbered(header.u32_at(at::KEY)).map_err(|no_key| no_key.to_string())?;
     let cipher = key.cipher(Purpose::Manifest, &header[at::SALT..][..SALT]);
     let opened = cipher.decrypt([0; NONCE], header, body).map_err(|error| error.to_string())?;
     let parts = opened
@@ -139,6 +120,7 @@ pub fn new_salt(disk: &dyn Disk, store: &Path) -> Result<[u8; SALT], StoreError>
 
 #[cfg(test)]
 mod tests {
+    use maniac_base::checksum;
     use maniac_crypto::DataKey;
 
     use super::*;

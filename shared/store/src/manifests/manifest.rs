@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use maniac_base::{BranchId, Kind, StoreId, Unreadable, Version, checksum};
+use maniac_base::{BranchId, Kind, LittleEndian, StoreId, Unreadable, Version, verify_file, with_checksum};
 use maniac_chunk::{Compression, PackAddress, Packs, Root};
 use maniac_crypto::DataKeys;
 use maniac_disk::Disk;
@@ -16,21 +16,19 @@ use crate::manifests::{catalog, encrypted_manifest};
 use crate::retention::{RETENTION, Retention, Tag};
 use crate::size_limits::SizeLimits;
 
-/// The highest format that this build reads. It omits forgotten branches.
+/// The format that this build writes.
 const FORMAT: u32 = 5;
-/// This format adds a bulk tree to `LIMITS_FORMAT`.
+/// The oldest format that a store of 0.1.0 may have. It lacks the size limits.
+const OLDEST_FORMAT: u32 = 2;
+/// In this format, there is always a bulk tree, and no byte announces it.
 const BULK_FORMAT: u32 = 4;
-/// This format adds the size limits to `BASIC_FORMAT`.
-const LIMITS_FORMAT: u32 = 3;
-/// The format that is written while the size limits are the defaults, so that older builds read it.
-const BASIC_FORMAT: u32 = 2;
 const MAGIC: [u8; 4] = *b"MCAT";
 const HEADER: usize = 96;
 /// Bytes of a branch without its merges and its name.
 const BRANCH: usize = 64;
 /// The offset of `last_pack`, which is stored in the reserved bytes of the first branch record.
 const LAST_PACK: usize = HEADER + 56;
-/// The offset of the byte that announces a bulk tree in the formats after `BULK_FORMAT`.
+/// The offset of the byte that announces a bulk tree.
 const HAS_BULK_ROOT: usize = 87;
 const MERGE: usize = 20;
 const BULK_ROOT: usize = 13;
@@ -231,13 +229,7 @@ impl Manifest {
     pub(crate) fn encode(&self, id: StoreId) -> Vec<u8> {
         let mut out = Vec::new();
         out.extend_from_slice(&MAGIC);
-        let format = match self.bulk_root {
-            _ if self.branches.len() < self.next_branch.0 as usize => FORMAT,
-            Some(_) => BULK_FORMAT,
-            None if self.size_limits != SizeLimits::default() => LIMITS_FORMAT,
-            None => BASIC_FORMAT,
-        };
-        out.extend_from_slice(&format.to_le_bytes());
+        out.extend_from_slice(&FORMAT.to_le_bytes());
         out.extend_from_slice(&id.0.to_be_bytes());
         out.extend_from_slice(&self.version.0.to_le_bytes());
         out.extend_from_slice(&self.time_ms.to_le_bytes());
@@ -250,7 +242,7 @@ impl Manifest {
         out.extend_from_slice(&(self.tags.len() as u32).to_le_bytes());
         out.extend_from_slice(&self.retention.encode());
         out.extend_from_slice(&self.compression.encode());
-        out.push(u8::from(format > BULK_FORMAT && self.bulk_root.is_some()));
+        out.push(u8::from(self.bulk_root.is_some()));
         out.extend_from_slice(&self.live_bytes.to_le_bytes());
         let successors = self.branches.keys().skip(1).chain([&self.next_branch]);
         for ((id, branch), successor) in self.branches.iter().zip(successors) {
@@ -293,39 +285,21 @@ impl Manifest {
             out.extend_from_slice(name.as_bytes());
         }
         self.packs.iter().for_each(|pack| out.extend_from_slice(&pack.to_le_bytes()));
-        if format >= LIMITS_FORMAT {
-            out.extend(self.size_limits.encode());
-        }
+        out.extend(self.size_limits.encode());
         if let Some(root) = self.bulk_root {
             out.extend(root.address.to_bytes().into_iter().chain(root.pages.to_le_bytes()).chain([root.levels]));
         }
         out[LAST_PACK..][..4].copy_from_slice(&self.last_pack.to_le_bytes());
-        let sum = checksum(&out);
-        out.extend_from_slice(&sum.to_le_bytes());
-        out
+        with_checksum(out)
     }
 
     pub(crate) fn decode(bytes: &[u8], id: StoreId) -> Result<Manifest, Unreadable> {
-        if bytes.len() < HEADER + 8 || bytes[..4] != MAGIC {
-            return Err("there is no manifest here".into());
-        }
-        let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-        let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
-        let end = bytes.len() - 8;
-        if checksum(&bytes[..end]) != u64_at(end) {
-            return Err("a manifest does not match its checksum".into());
-        }
-        if u32_at(4) > FORMAT {
-            return Err(Unreadable::Newer { found: u32_at(4), supported: FORMAT });
-        }
-        if u32_at(4) < BASIC_FORMAT {
-            return Err(format!("no release has written its format, {}", u32_at(4)).into());
-        }
+        let bytes = verify_file(bytes, MAGIC, OLDEST_FORMAT..=FORMAT, HEADER)?;
         if bytes[8..24] != id.0.to_be_bytes() {
             return Err("the manifest belongs to another store".into());
         }
-        let (count, packs) = (u32_at(60) as usize, u32_at(64) as usize);
-        let (mut rest, mut branches, mut next_branch) = (&bytes[HEADER..end], BTreeMap::new(), BranchId::MAIN);
+        let (count, packs) = (bytes.u32_at(60) as usize, bytes.u32_at(64) as usize);
+        let (mut rest, mut branches, mut next_branch) = (&bytes[HEADER..], BTreeMap::new(), BranchId::MAIN);
         let mut take = |length: usize| {
             let taken = rest.split_at_checked(length).ok_or("a manifest ends too early");
             taken.map(|(taken, left)| {
@@ -347,24 +321,24 @@ impl Manifest {
             tags.push(Tag::decode(&mut take)?);
         }
         let packs = take(packs.saturating_mul(4))?.chunks_exact(4);
-        let packs = packs.map(|pack| u32::from_le_bytes(pack.try_into().expect("four bytes"))).collect();
-        let size_limits = match u32_at(4) {
-            BASIC_FORMAT => SizeLimits::default(),
+        let packs = packs.map(|pack| pack.u32_at(0)).collect();
+        let size_limits = match bytes.u32_at(4) {
+            OLDEST_FORMAT => SizeLimits::default(),
             _ => SizeLimits::decode(take(SizeLimits::BYTES)?).ok_or("a manifest's size limits are malformed")?,
         };
-        let bulk_root = (u32_at(4) == BULK_FORMAT || u32_at(4) > BULK_FORMAT && bytes[HAS_BULK_ROOT] != 0).then(|| {
+        let bulk_root = (bytes.u32_at(4) == BULK_FORMAT || bytes[HAS_BULK_ROOT] != 0).then(|| {
             let bytes = take(BULK_ROOT)?;
-            root(bytes[12], bytes, u32::from_le_bytes(bytes[8..12].try_into().expect("four bytes")))
+            root(bytes[12], bytes, bytes.u32_at(8))
         });
         if !rest.is_empty() || branches.is_empty() {
             return Err("a manifest's parts do not add up".into());
         }
         let manifest = Manifest {
-            version: Version(u64_at(24)),
-            time_ms: u64_at(32) as i64,
-            segment: Version(u64_at(40)),
-            offset: u64_at(48),
-            page_size: u32_at(56),
+            version: Version(bytes.u64_at(24)),
+            time_ms: bytes.u64_at(32) as i64,
+            segment: Version(bytes.u64_at(40)),
+            offset: bytes.u64_at(48),
+            page_size: bytes.u32_at(56),
             branches,
             next_branch,
             pins,
@@ -375,8 +349,8 @@ impl Manifest {
                 .ok_or("a manifest's compression is malformed")?,
             size_limits,
             packs,
-            live_bytes: u64_at(88),
-            last_pack: u32_at(LAST_PACK),
+            live_bytes: bytes.u64_at(88),
+            last_pack: bytes.u32_at(LAST_PACK),
         };
         if manifest.is_consistent() { Ok(manifest) } else { Err("a manifest contradicts itself".into()) }
     }
@@ -400,13 +374,11 @@ impl Manifest {
 
 impl Pin {
     fn decode(bytes: &[u8]) -> Result<Pin, &'static str> {
-        let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-        let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         Ok(Pin {
-            branch: BranchId(u32_at(0)),
-            at: Version(u64_at(8)),
-            version: Version(u64_at(16)),
-            root: root(bytes[4], &bytes[24..], u32_at(32))?,
+            branch: BranchId(bytes.u32_at(0)),
+            at: Version(bytes.u64_at(8)),
+            version: Version(bytes.u64_at(16)),
+            root: root(bytes[4], &bytes[24..], bytes.u32_at(32))?,
         })
     }
 }
@@ -421,13 +393,12 @@ fn root(levels: u8, address: &[u8], pages: u32) -> Result<Root, &'static str> {
 impl Tag {
     fn decode<'a>(take: &mut dyn FnMut(usize) -> Result<&'a [u8], &'static str>) -> Result<Tag, String> {
         let fixed = take(TAG)?;
-        let u64_at = |at: usize| u64::from_le_bytes(fixed[at..at + 8].try_into().expect("eight bytes"));
         let name = take(usize::from(u16::from_le_bytes([fixed[4], fixed[5]])))?;
         Ok(Tag {
             name: std::str::from_utf8(name).map_err(|_| "a tag's name is not UTF-8")?.to_owned(),
-            branch: BranchId(u32::from_le_bytes(fixed[..4].try_into().expect("four bytes"))),
-            version: Version(u64_at(8)),
-            created_ms: u64_at(16) as i64,
+            branch: BranchId(fixed.u32_at(0)),
+            version: Version(fixed.u64_at(8)),
+            created_ms: fixed.u64_at(16) as i64,
         })
     }
 }
@@ -438,34 +409,29 @@ impl BranchRecord {
         take: &mut dyn FnMut(usize) -> Result<&'a [u8], &'static str>,
     ) -> Result<(BranchRecord, u32), String> {
         let fixed = take(BRANCH)?;
-        let u32_at = |at: usize| u32::from_le_bytes(fixed[at..at + 4].try_into().expect("four bytes"));
-        let u64_at = |at: usize| u64::from_le_bytes(fixed[at..at + 8].try_into().expect("eight bytes"));
-        let merges = take((u32_at(52) as usize).saturating_mul(MERGE))?.chunks_exact(MERGE);
-        let merge = |bytes: &[u8]| {
-            let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
-            let from = u32::from_le_bytes(bytes[8..12].try_into().expect("four bytes"));
-            (Version(u64_at(0)), BranchId(from), Version(u64_at(12)))
-        };
+        let merges = take((fixed.u32_at(52) as usize).saturating_mul(MERGE))?.chunks_exact(MERGE);
+        let merge = |bytes: &[u8]| (Version(bytes.u64_at(0)), BranchId(bytes.u32_at(8)), Version(bytes.u64_at(12)));
         let merges = merges.map(merge).collect();
         let name = take(usize::from(u16::from_le_bytes([fixed[2], fixed[3]])))?;
-        let root = root(fixed[1], &fixed[40..], u32_at(48))?;
+        let root = root(fixed[1], &fixed[40..], fixed.u32_at(48))?;
         let record = BranchRecord {
             name: std::str::from_utf8(name).map_err(|_| "a branch's name is not UTF-8")?.to_owned(),
-            parent: (fixed[0] & HAS_PARENT != 0).then_some(BranchId(u32_at(4))),
-            fork: Version(u64_at(8)),
-            created_ms: u64_at(16) as i64,
+            parent: (fixed[0] & HAS_PARENT != 0).then_some(BranchId(fixed.u32_at(4))),
+            fork: Version(fixed.u64_at(8)),
+            created_ms: fixed.u64_at(16) as i64,
             dropped: fixed[0] & DROPPED != 0,
-            head: Version(u64_at(24)),
-            commits: u64_at(32),
+            head: Version(fixed.u64_at(24)),
+            commits: fixed.u64_at(32),
             merges,
             root,
         };
-        Ok((record, u32_at(60)))
+        Ok((record, fixed.u32_at(60)))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use maniac_base::checksum;
     use maniac_chunk::Method;
 
     use super::*;
@@ -517,6 +483,19 @@ mod tests {
         assert_eq!(Manifest::decode(&bytes, StoreId(9)), Ok(manifest()));
         let error = format!("{:?}", Manifest::decode(&bytes, StoreId(8)).unwrap_err());
         assert!(error.contains("another store"), "{error}");
+    }
+
+    #[test]
+    fn formats_2_to_4_are_read() {
+        let limited = Manifest { bulk_root: None, ..manifest() };
+        let basic = Manifest { size_limits: SizeLimits::default(), ..limited.clone() };
+        for (format, manifest, omitted) in [(2, basic, SizeLimits::BYTES), (3, limited, 0), (4, manifest(), 0)] {
+            let mut bytes = manifest.encode(StoreId(9));
+            assert_eq!(bytes.u32_at(4), FORMAT);
+            (bytes[4], bytes[HAS_BULK_ROOT]) = (format, 0);
+            bytes.truncate(bytes.len() - 8 - omitted);
+            assert_eq!(Manifest::decode(&with_checksum(bytes), StoreId(9)), Ok(manifest));
+        }
     }
 
     #[test]
