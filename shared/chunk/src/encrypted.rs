@@ -6,18 +6,12 @@
 //!
 //! A pack is written once and has its own key, so an item's offset is a unique nonce.
 
-use maniac_crypto::{Cipher, DecryptError, NONCE, Nonce, TAG};
+use maniac_crypto::{Cipher, DecryptError, TAG, counter_nonce};
 
 /// The size of the length prefix. Pages have none, because their slots record their length.
 pub const PREFIX: usize = 8;
 /// The maximum length of an item with a prefix.
 const MAX_BYTES: u64 = 64 << 10;
-
-fn nonce(offset: u64) -> Nonce {
-    let mut nonce = [0; NONCE];
-    nonce[..8].copy_from_slice(&offset.to_le_bytes());
-    nonce
-}
 
 /// Encrypts an item that will be written at `offset`.
 pub fn encrypt(cipher: &Cipher, offset: u64, item: &[u8], has_prefix: bool) -> Vec<u8> {
@@ -26,7 +20,7 @@ pub fn encrypt(cipher: &Cipher, offset: u64, item: &[u8], has_prefix: bool) -> V
     out.extend_from_slice(&(item.len() as u64).to_le_bytes()[..prefix]);
     out.extend_from_slice(item);
     let (length, bytes) = out.split_at_mut(prefix);
-    let tag = cipher.encrypt(nonce(offset), length, bytes);
+    let tag = cipher.encrypt(counter_nonce(offset), length, bytes);
     out.extend_from_slice(&tag);
     out
 }
@@ -40,10 +34,10 @@ pub fn length(prefix: &[u8]) -> Option<usize> {
 /// Decrypts the item at `offset`. The input includes the prefix, if there is one.
 pub fn decrypt(cipher: &Cipher, offset: u64, encrypted: &[u8], has_prefix: bool) -> Result<Vec<u8>, DecryptError> {
     let (length, bytes) = encrypted.split_at(if has_prefix { PREFIX } else { 0 });
-    cipher.decrypt(nonce(offset), length, bytes)
+    cipher.decrypt(counter_nonce(offset), length, bytes)
 }
 
 /// Decrypts an item without a prefix into `out`, which must have the plaintext's length.
 pub fn decrypt_into(cipher: &Cipher, offset: u64, encrypted: &[u8], out: &mut [u8]) -> Result<(), DecryptError> {
-    cipher.decrypt_into(nonce(offset), &[], encrypted, out)
+    cipher.decrypt_into(counter_nonce(offset), &[], encrypted, out)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use maniac_base::{PageNo, checksum};
-use maniac_crypto::{Cipher, DataKey, fresh_nonce};
+use maniac_crypto::{Cipher, DataKey, fresh_salt};
 use maniac_disk::{File, discard_temporary};
 use rustc_hash::FxHashMap;
 
@@ -19,7 +19,7 @@ use crate::encrypted;
 use crate::error::ChunkError;
 use crate::items::{Bytes, Items, Kind};
 use crate::node;
-use crate::pack::{self, HEADER, Header, Salt, pack_path};
+use crate::pack::{self, HEADER, Header, pack_path};
 use crate::packs::{Packs, stored_name};
 use crate::tree::{self, Root};
 
@@ -68,15 +68,9 @@ impl Writer {
         let trained = if dictionary == 0 { None } else { Some(packs.dictionary(dictionary)?) };
         let created = packs.disk.create_temporary(&packs.dir, "pack-", UNFINISHED);
         let (path, file) = created.map_err(ChunkError::io(&packs.dir, "create a file in"))?;
-        let salt = packs.keys.as_ref().map(|_| {
-            let random = || packs.disk.random().map_err(ChunkError::io(&packs.dir, "generate random bytes"));
-            let (random, more) = (random()?, random()?);
-            let hashed = fresh_nonce(random, packs.disk.monotonic_ns(), &number.to_le_bytes());
-            let mut salt: Salt = more.to_le_bytes();
-            salt.iter_mut().zip(hashed).for_each(|(byte, hashed)| *byte ^= hashed);
-            Ok(salt)
-        });
-        let (salt, key) = (salt.transpose()?, packs.keys.as_ref().map(|keys| keys.newest()));
+        let key = packs.keys.as_ref().map(|keys| keys.newest());
+        let salt = key.as_ref().map(|_| fresh_salt(&*packs.disk, &number.to_le_bytes())).transpose();
+        let salt = salt.map_err(ChunkError::io(&packs.dir, "generate random bytes"))?;
         let (store, page_size) = (packs.store, packs.page_size);
         Ok(Writer {
             packs: packs.with(packs.numbers()),
@@ -122,7 +116,7 @@ impl Writer {
 
     /// Returns true if no item has been added.
     pub fn is_empty(&self) -> bool {
-        self.written + self.buffer.len() as u64 == HEADER
+        self.length() == HEADER
     }
 
     /// Returns the current length of the pack in bytes.
@@ -370,22 +364,12 @@ impl Writer {
             let n = tree::child_of(chunks[0].0, level) as usize;
             children[n] = self.changed_node(old[n], level - 1, chunks)?;
         }
-        self.node(address, level, &old, &children)
-    }
-
-    fn node(
-        &mut self,
-        address: PackAddress,
-        level: u8,
-        old: &[PackAddress],
-        children: &[PackAddress],
-    ) -> Result<PackAddress, ChunkError> {
         if old == children {
             Ok(address)
         } else if children.iter().all(|child| child.is_null()) {
             Ok(PackAddress::NULL)
         } else {
-            self.append(&node::encode(level, children))
+            self.append(&node::encode(level, &children))
         }
     }
 

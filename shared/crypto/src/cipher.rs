@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use maniac_disk::Disk;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, UnboundKey};
 use ring::digest;
 use zeroize::Zeroizing;
@@ -56,7 +57,7 @@ impl DataKey {
     pub fn cipher(&self, purpose: Purpose, salt: &[u8]) -> Cipher {
         let mut key = Zeroizing::new([0; KEY]);
         expand(&self.key, salt, &[b"maniac file", &[purpose as u8], &self.store.to_be_bytes()], &mut *key);
-        Cipher(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &*key).expect("a key of 32 bytes")))
+        Cipher::new(&key)
     }
 
     /// Returns a keyed 64-bit hash of `content`.
@@ -68,8 +69,8 @@ impl DataKey {
 }
 
 impl Cipher {
-    pub(crate) fn new(key: LessSafeKey) -> Cipher {
-        Cipher(key)
+    pub(crate) fn new(key: &[u8; KEY]) -> Cipher {
+        Cipher(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("a key of 32 bytes")))
     }
 
     /// Encrypts `bytes` in place, and returns the tag. `context` is the associated data.
@@ -135,6 +136,24 @@ pub fn fresh_nonce(random: u128, time_ns: u64, content: &[u8]) -> Nonce {
         hash.update(piece);
     }
     hash.finish().as_ref()[..NONCE].try_into().expect("a hash of 32 bytes")
+}
+
+/// Returns the nonce for a number that occurs only once under its key, such as a file offset.
+pub fn counter_nonce(number: u64) -> Nonce {
+    let mut nonce = [0; NONCE];
+    nonce[..8].copy_from_slice(&number.to_le_bytes());
+    nonce
+}
+
+/// Generates the salt of a file's key, with the precautions of [`fresh_nonce`].
+///
+/// # Errors
+/// Fails if the random number generator fails.
+pub fn fresh_salt(disk: &dyn Disk, content: &[u8]) -> std::io::Result<[u8; 16]> {
+    let hashed = fresh_nonce(disk.random()?, disk.monotonic_ns(), content);
+    let mut salt = disk.random()?.to_le_bytes();
+    salt.iter_mut().zip(hashed).for_each(|(byte, hashed)| *byte ^= hashed);
+    Ok(salt)
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@
 //! ```
 
 use maniac_base::{LittleEndian, Unreadable, verify_file, with_checksum};
-use ring::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
 use zeroize::Zeroizing;
 
 use crate::cipher::{Cipher, NONCE, Nonce, TAG};
@@ -98,6 +97,7 @@ impl<'a> Envelope<'a> {
 
     /// Decrypts the file with the key that it hands over to `recipient`. `before` is the envelope
     /// from before the rotation. Returns `None` if there is no valid handover for `recipient`.
+    /// Otherwise it fails like [`Envelope::open`].
     pub fn open_as(&self, recipient: Recipient, before: &OpenEnvelope) -> Option<Result<OpenEnvelope, String>> {
         let handover = self.handovers().find(|handover| handover[..32] == *recipient.public_key())?;
         let key = recipient.take(handover, &before.secret, &self.bytes[..at::NONCE])?;
@@ -106,6 +106,7 @@ impl<'a> Envelope<'a> {
     }
 
     /// Decrypts the file with the wrapping key of `before`. Returns `None` if that key has changed.
+    /// Otherwise it fails like [`Envelope::open`].
     pub fn open_like(&self, before: &OpenEnvelope) -> Option<Result<OpenEnvelope, String>> {
         let same = before.wrapping.master == self.master() && self.bytes[at::SALT..at::NONCE] == before.wrapping.salt;
         same.then(|| self.open_with(before.wrapping.clone()))
@@ -122,7 +123,7 @@ impl<'a> Envelope<'a> {
     fn open_with(&self, wrapping: Wrapping) -> Result<OpenEnvelope, String> {
         let nonce: Nonce = self.bytes.array_at(at::NONCE);
         let mut encrypted = Zeroizing::new(self.encrypted().to_vec());
-        let opened = wrapping.cipher().decrypt_in_place(nonce, &self.bytes[..at::ENCRYPTED], &mut encrypted);
+        let opened = Cipher::new(&wrapping.key).decrypt_in_place(nonce, &self.bytes[..at::ENCRYPTED], &mut encrypted);
         let opened = opened.map_err(|_| "it has been altered")?;
         let store = u128::from_be_bytes(self.bytes.array_at(at::STORE));
         let first = u32::from_le_bytes(opened.array_at(KEY));
@@ -142,10 +143,6 @@ impl Wrapping {
         let mut key = Zeroizing::new([0; KEY]);
         expand(&master.0, &salt, &[b"maniac wrapping key"], &mut *key);
         Wrapping { key, master: master.id(), salt }
-    }
-
-    fn cipher(&self) -> Cipher {
-        Cipher::new(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &*self.key).expect("a key of 32 bytes")))
     }
 }
 
@@ -229,7 +226,7 @@ impl OpenEnvelope {
         encrypted.extend_from_slice(&[0; 4]);
         encrypted.extend_from_slice(&self.unused_since_ms.to_le_bytes());
         self.keys.iter().for_each(|key| encrypted.extend_from_slice(&*key.key));
-        let tag = self.wrapping.cipher().encrypt(nonce, &out, &mut encrypted);
+        let tag = Cipher::new(&self.wrapping.key).encrypt(nonce, &out, &mut encrypted);
         out.extend_from_slice(&encrypted);
         out.extend_from_slice(&tag);
         out.extend_from_slice(self.handovers.as_flattened());

@@ -6,7 +6,6 @@
 //! An attacker with the old master key and a copy of all files lacks the private keys. An attacker
 //! without any key cannot forge a handover, because both sides mix in the store's secret.
 
-use ring::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
 use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
 use ring::rand::SystemRandom;
 use zeroize::Zeroizing;
@@ -82,7 +81,7 @@ fn agree(private: EphemeralPrivateKey, other: &[u8], publics: &[u8], secret: &[u
         let (mut both, mut key) = (Zeroizing::new([0; KEY]), Zeroizing::new([0; KEY]));
         both.copy_from_slice(shared);
         expand(&both, secret, &[b"maniac hand-over", publics], &mut *key);
-        Cipher::new(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &*key).expect("a key of 32 bytes")))
+        Cipher::new(&key)
     });
     agreed.ok()
 }

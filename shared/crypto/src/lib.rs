@@ -13,7 +13,7 @@ mod handover;
 mod key;
 mod source;
 
-pub use cipher::{Cipher, DecryptError, NONCE, Nonce, Purpose, TAG, fresh_nonce};
+pub use cipher::{Cipher, DecryptError, NONCE, Nonce, Purpose, TAG, counter_nonce, fresh_nonce, fresh_salt};
 pub use envelope::{Envelope, MAX_BYTES as MAX_ENVELOPE_BYTES, OpenEnvelope};
 pub use handover::{PublicKey, Recipient};
 pub use key::{DataKey, DataKeys, KeyError, KeyId, MasterKey, NoKey};

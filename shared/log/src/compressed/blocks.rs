@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use lru::LruCache;
 use maniac_base::checksum;
-use maniac_crypto::{Cipher, DataKey, NONCE, Nonce, Purpose};
+use maniac_crypto::{Cipher, DataKey, Purpose, counter_nonce};
 use maniac_disk::Map;
 use parking_lot::Mutex;
 use zstd_safe::CCtx;
@@ -30,12 +30,6 @@ impl BlockCipher {
     pub fn new(key: &DataKey, header: &[u8], footer: &Footer) -> BlockCipher {
         let cipher = key.cipher(Purpose::CompressedSegment, &footer.salt);
         BlockCipher { cipher, context: [header, &footer.encode()].concat() }
-    }
-
-    fn nonce(block: usize) -> Nonce {
-        let mut nonce = [0; NONCE];
-        nonce[..8].copy_from_slice(&(block as u64).to_le_bytes());
-        nonce
     }
 }
 
@@ -70,7 +64,7 @@ impl<'a, E> BlockWriter<'a, E> {
         let mut stored = Vec::with_capacity(zstd_safe::compress_bound(self.buffer.len()));
         self.zstd.compress(&mut stored, &self.buffer, LEVEL).expect("the output buffer has the maximum size");
         if let Some(BlockCipher { cipher, context }) = &self.cipher {
-            let tag = cipher.encrypt(BlockCipher::nonce(self.blocks.len()), context, &mut stored);
+            let tag = cipher.encrypt(counter_nonce(self.blocks.len() as u64), context, &mut stored);
             stored.extend_from_slice(&tag);
         }
         (self.write)(&stored, self.end)?;
@@ -169,7 +163,7 @@ impl BlockReader {
             return Err(Defect::Corrupt("a compressed block does not match its checksum"));
         }
         let decrypt =
-            |BlockCipher { cipher, context }: &BlockCipher| cipher.decrypt(BlockCipher::nonce(n), context, stored);
+            |BlockCipher { cipher, context }: &BlockCipher| cipher.decrypt(counter_nonce(n as u64), context, stored);
         let decrypted = self.cipher.as_ref().map(decrypt).transpose();
         let decrypted =
             decrypted.map_err(|_| Defect::Corrupt("a compressed block has been altered, or belongs elsewhere"))?;

@@ -8,7 +8,7 @@
 use std::io;
 use std::path::Path;
 
-use maniac_crypto::{Cipher, DataKey, NONCE, Nonce, Purpose, TAG};
+use maniac_crypto::{Cipher, DataKey, Purpose, TAG, counter_nonce};
 use maniac_disk::os::Os;
 use maniac_disk::{Disk, File};
 use parking_lot::Mutex;
@@ -109,7 +109,7 @@ impl Blocks {
         if needed && number != 0 {
             self.bytes.resize(BLOCK + TAG, 0);
             file.read_exact_at(&mut self.bytes, block_offset(n))?;
-            let opened = self.cipher.decrypt_in_place(nonce(number), &n.to_le_bytes(), &mut self.bytes);
+            let opened = self.cipher.decrypt_in_place(counter_nonce(number), &n.to_le_bytes(), &mut self.bytes);
             opened.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
         }
         self.bytes.resize(BLOCK, 0);
@@ -122,7 +122,7 @@ impl Blocks {
         self.last += 1;
         // Encrypt a copy, so that the buffer is intact after an error.
         let mut encrypted = self.bytes.clone();
-        let tag = self.cipher.encrypt(nonce(self.last), &n.to_le_bytes(), &mut encrypted);
+        let tag = self.cipher.encrypt(counter_nonce(self.last), &n.to_le_bytes(), &mut encrypted);
         encrypted.extend_from_slice(&tag);
         file.write_all_at(&encrypted, block_offset(n))?;
         self.numbers.resize(self.numbers.len().max(n + 1), 0);
@@ -134,12 +134,6 @@ impl Blocks {
 
 fn block_offset(n: usize) -> u64 {
     n as u64 * (BLOCK + TAG) as u64
-}
-
-fn nonce(number: u64) -> Nonce {
-    let mut nonce = [0; NONCE];
-    nonce[..8].copy_from_slice(&number.to_le_bytes());
-    nonce
 }
 
 #[cfg(test)]

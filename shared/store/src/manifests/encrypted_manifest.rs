@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use maniac_base::{LittleEndian, Unreadable, Version, verify_file, with_checksum};
 use maniac_chunk::{Salt, pack_path, salt_of};
-use maniac_crypto::{DataKeys, NONCE, Purpose, TAG, fresh_nonce};
+use maniac_crypto::{DataKeys, NONCE, Purpose, TAG};
 use maniac_disk::{Disk, Open};
 use maniac_log::StoreId;
 
@@ -107,15 +107,6 @@ pub fn check_packs(disk: &dyn Disk, store: &Path, packs: &[u32], salts: &[Salt])
         true => Ok(()),
         false => Err(StoreError::corrupt(&dir, 0, "a manifest has more or fewer salts than packs")),
     }
-}
-
-/// Generates a unique salt.
-pub fn new_salt(disk: &dyn Disk, store: &Path) -> Result<[u8; SALT], StoreError> {
-    let random = || disk.random().map_err(StoreError::io(store, "find a random number for"));
-    let hashed = fresh_nonce(random()?, disk.monotonic_ns(), &disk.now_ms().to_le_bytes());
-    let mut salt = random()?.to_le_bytes();
-    salt.iter_mut().zip(hashed).for_each(|(byte, hashed)| *byte ^= hashed);
-    Ok(salt)
 }
 
 #[cfg(test)]

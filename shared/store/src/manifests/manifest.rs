@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use maniac_base::{BranchId, Kind, LittleEndian, StoreId, Unreadable, Version, verify_file, with_checksum};
 use maniac_chunk::{Compression, PackAddress, Packs, Root};
-use maniac_crypto::DataKeys;
+use maniac_crypto::{DataKeys, fresh_salt};
 use maniac_disk::Disk;
 use maniac_log::Log;
 
@@ -170,7 +170,8 @@ impl Manifest {
             None => self.encode(id),
             Some(keys) => {
                 let salts = encrypted_manifest::salts(disk, store, &self.packs)?;
-                let salt = encrypted_manifest::new_salt(disk, store)?;
+                let salt = fresh_salt(disk, &disk.now_ms().to_le_bytes())
+                    .map_err(StoreError::io(store, "generate random bytes"))?;
                 encrypted_manifest::encrypt(&self.encode(id), &salts, self.version, keys, salt)
             }
         };
