@@ -16,14 +16,14 @@ use std::time::Duration;
 use maniac_base::Version;
 use maniac_chunk::{Packs, pack_path};
 use maniac_disk::{File, Open};
-use maniac_log::{HEADER, LockFile, Log, LogEnd, Segment, segment_path};
+use maniac_log::{HEADER, Log, LogEnd, Segment, segment_path};
 use rustc_hash::FxHashSet;
 
 use crate::cluster_node::ClusterNode;
 use crate::epoch::pack_directory;
 use crate::error::StoreError;
 use crate::fsck::Fsck;
-use crate::lock::{CHECKPOINT, Task, TaskLock, reload_keys};
+use crate::lock::{CheckpointLock, Task, TaskLock, reload_keys};
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::open::OpenOptions;
@@ -97,8 +97,7 @@ impl<'a> Backup<'a> {
         let disk = self.log.disk();
         let (parent, name) = self.check_target(target)?;
         // The lock prevents pruning during the copy.
-        let lock = self.store.is_writable().then(|| LockFile::open(&**disk, self.log.path())).transpose()?;
-        lock.as_ref().map_or(Ok(()), |lock| lock.lock(CHECKPOINT))?;
+        let lock = self.store.is_writable().then(|| CheckpointLock::wait(self.log)).transpose()?;
         reload_keys(self.log)?;
         let head = last_version(self.store)?;
         let number = disk.random().map_err(StoreError::io(&parent, "find a random number for a name in"))?;
@@ -117,9 +116,7 @@ impl<'a> Backup<'a> {
                 disk.rename(&partial, target).map_err(StoreError::io(target, "put the backup in place"))?;
                 Ok(end.version)
             });
-        if let Some(lock) = lock {
-            lock.unlock(CHECKPOINT);
-        }
+        drop(lock);
         if copied.is_err() {
             // Return the original error, not that of the cleanup.
             if let Err(error) = disk.remove_directory(&partial) {

@@ -16,13 +16,13 @@ use maniac_base::{Kind, PageSource, Version};
 use maniac_chunk::Root;
 use maniac_crypto::{DataKeys, KeyChoice};
 use maniac_disk::Disk;
-use maniac_log::{Inspected, Keys, LockFile, Log, LogError, StoreId, inspect, open_key, segment_path};
+use maniac_log::{Inspected, Keys, Log, LogError, StoreId, inspect, open_key, segment_path};
 use rustc_hash::FxHashSet;
 
 use crate::epoch::Epoch;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
-use crate::lock::CHECKPOINT;
+use crate::lock::CheckpointLock;
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::open::OpenOptions;
@@ -103,12 +103,9 @@ impl<'a> Fsck<'a> {
     pub fn check(&self) -> Result<Vec<FsckIssue>, StoreError> {
         self.store.check_process()?;
         let seen = self.epochs.refresh()?;
-        let lock = self.store.is_writable().then(|| LockFile::open(&**self.log.disk(), self.log.path())).transpose()?;
-        lock.as_ref().map_or(Ok(()), |lock| lock.lock(CHECKPOINT))?;
+        let lock = self.store.is_writable().then(|| CheckpointLock::wait(self.log)).transpose()?;
         let report = self.check_locked(seen);
-        if let Some(lock) = lock {
-            lock.unlock(CHECKPOINT);
-        }
+        drop(lock);
         match report.as_deref() {
             Ok([]) => self.store.corruption_marker().clear(),
             Ok([first, ..]) => self

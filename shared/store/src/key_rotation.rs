@@ -16,12 +16,12 @@ use std::time::Duration;
 use maniac_base::Version;
 use maniac_chunk::{Packs, Root, pack_path, salt_of};
 use maniac_crypto::{DataKeys, MasterKey};
-use maniac_log::{Keys, LockFile, Log, segment_path};
+use maniac_log::{Keys, Log, segment_path};
 
 use crate::epoch::pack_directory;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
-use crate::lock::{CHECKPOINT, reload_keys};
+use crate::lock::{CheckpointLock, reload_keys};
 use crate::manifests::manifest::Manifest;
 use crate::manifests::repair::restore_catalog;
 use crate::manifests::{catalog, encrypted_manifest};
@@ -98,15 +98,10 @@ impl<'a> KeyRotation<'a> {
         self.end_old_segment()?;
         self.log.durable_to(self.log.head().written(), self.log.truncations())?;
         // The lock prevents pruning and the writing of packs.
-        let lock = LockFile::open(&**self.log.disk(), self.log.path())?;
-        if wait {
-            lock.lock(CHECKPOINT)?;
-        } else if !lock.try_lock(CHECKPOINT)? {
-            return Ok(true);
-        }
-        let more = self.reencrypt_locked(keys);
-        lock.unlock(CHECKPOINT);
-        more
+        let lock =
+            if wait { Some(CheckpointLock::wait(self.log)?) } else { CheckpointLock::take(self.log, Duration::ZERO)? };
+        let Some(_lock) = lock else { return Ok(true) };
+        self.reencrypt_locked(keys)
     }
 
     fn reencrypt_locked(&self, keys: &Keys) -> Result<bool, StoreError> {

@@ -101,6 +101,13 @@ impl Drop for TaskLock {
 pub(crate) struct CheckpointLock(LockFile);
 
 impl CheckpointLock {
+    /// Blocks until it has the lock.
+    pub fn wait(log: &Log) -> Result<CheckpointLock, StoreError> {
+        let file = LockFile::open(&**log.disk(), log.path())?;
+        file.lock(CHECKPOINT)?;
+        Ok(CheckpointLock(file))
+    }
+
     /// Returns `None` if the lock is still busy after `timeout`.
     pub fn take(log: &Log, timeout: Duration) -> Result<Option<CheckpointLock>, StoreError> {
         let (disk, file) = (log.disk(), LockFile::open(&**log.disk(), log.path())?);
@@ -130,11 +137,8 @@ pub(crate) fn with_checkpoint_lock<T>(log: &Log, run: impl FnOnce() -> Result<T,
     if !log.is_writable() {
         return Err(LogError::ReadOnly { path: log.path().to_owned() }.into());
     }
-    let lock = LockFile::open(&**log.disk(), log.path())?;
-    lock.lock(CHECKPOINT)?;
-    let done = run();
-    lock.unlock(CHECKPOINT);
-    done
+    let _lock = CheckpointLock::wait(log)?;
+    run()
 }
 
 /// Reloads the data keys, so that no file is encrypted with a retired one. Call this under the

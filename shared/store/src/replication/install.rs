@@ -13,13 +13,13 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_chunk::{Packs, pack_path};
 use maniac_disk::{Disk, File, Open};
-use maniac_log::{HEADER, LockFile, Log};
+use maniac_log::{HEADER, Log};
 use rustc_hash::FxHashSet;
 
 use crate::corruption_marker::CorruptionMarker;
 use crate::epoch::{open_packs, pack_directory};
 use crate::error::StoreError;
-use crate::lock::CHECKPOINT;
+use crate::lock::with_checkpoint_lock;
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::store::Store;
@@ -207,11 +207,7 @@ pub(crate) fn finish_interrupted_install(log: &Arc<Log>) -> Result<(), StoreErro
     if !log.is_replica() || !log.is_writable() || log.disk().stat(&log.path().join(ARRIVED)).is_err() {
         return Ok(());
     }
-    let lock = LockFile::open(&**log.disk(), log.path())?;
-    lock.lock(CHECKPOINT)?;
-    let finished = finish_install(log);
-    lock.unlock(CHECKPOINT);
-    finished
+    with_checkpoint_lock(log, || finish_install(log))
 }
 
 /// Makes a node's newest checkpoint visible. It is committed and durable, whereas the version in

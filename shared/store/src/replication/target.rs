@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_log::{LockFile, Log, LogError, StoreId, open_key_file};
+use maniac_log::{Log, LogError, StoreId, open_key_file};
 
 use crate::checkpoint::checkpointer::Checkpointer;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
-use crate::lock::CHECKPOINT;
+use crate::lock::with_checkpoint_lock;
 use crate::open::key_choice;
 use crate::replication::install::{ARRIVING, CheckpointImage, INCOMING, IncomingCheckpoint, finish_install};
 use crate::store::Store;
@@ -103,13 +103,7 @@ impl<'a> ReplicationTarget<'a> {
     /// `Log` if a file operation fails. If the checkpoint was fully copied by then, the next open
     /// completes the installation.
     pub fn install(&self, image: &CheckpointImage) -> Result<(), StoreError> {
-        self.store.check_process()?;
-        let disk = self.log.disk();
-        let lock = LockFile::open(&**disk, self.log.path())?;
-        lock.lock(CHECKPOINT)?;
-        let adopted = image.stage(self.log).and_then(|()| finish_install(self.log));
-        lock.unlock(CHECKPOINT);
-        adopted?;
+        with_checkpoint_lock(self.log, || image.stage(self.log).and_then(|()| finish_install(self.log)))?;
         tracing::info!(store = %self.log.path().display(), version = %image.version(), "checkpoint installed");
         self.epochs.switch_if_outdated()
     }
