@@ -69,21 +69,9 @@ impl EntryCopy {
             entry.frame(&frames[n]).map_err(corrupt)
         };
         let (schema, changeset) = (entry.schema().map_err(corrupt)?, entry.changeset().map_err(corrupt)?);
-        let draft = Draft {
-            kind: entry.header.kind.ok_or_else(|| corrupt(Defect::Corrupt("its kind is unknown")))?,
-            term: entry.header.term,
-            branch: entry.header.branch,
-            base: entry.header.base,
-            page_size: entry.header.page_size,
-            page_count: entry.header.page_count,
-            pages: &pages,
-            stored: Box::new(stored),
-            schema: &schema,
-            changeset: &changeset,
-            derived: entry.header.derived,
-            fast_forward: entry.header.fast_forward,
-            note: entry.note().map_err(corrupt)?,
-        };
+        let kind = entry.header.kind.ok_or_else(|| corrupt(Defect::Corrupt("its kind is unknown")))?;
+        let fields = Draft::of_header(kind, &entry.header, entry.note().map_err(corrupt)?);
+        let draft = Draft { pages: &pages, stored: Box::new(stored), schema: &schema, changeset: &changeset, ..fields };
         draft.copy(entry.header.time_ms)
     }
 
@@ -136,21 +124,8 @@ impl EntryCopy {
             let frame = &self.0.frames[self.0.pages.partition_point(|(no, _)| *no < page)];
             Ok(Cow::Borrowed(&self.0.bytes[frame.offset as usize..][..frame.stored.bytes() as usize]))
         };
-        Draft {
-            kind: header.kind.expect("the kind of a copy is known"),
-            term: header.term,
-            branch: header.branch,
-            base: header.base,
-            page_size: header.page_size,
-            page_count: header.page_count,
-            pages: &self.0.pages,
-            stored: Box::new(stored),
-            schema,
-            changeset,
-            derived: header.derived,
-            fast_forward: header.fast_forward,
-            note: Cow::Borrowed(note),
-        }
+        let fields = Draft::of_header(header.kind.expect("the kind of a copy is known"), header, Cow::Borrowed(note));
+        Draft { pages: &self.0.pages, stored: Box::new(stored), schema, changeset, ..fields }
     }
 }
 

@@ -46,7 +46,32 @@ pub struct Draft<'a> {
 /// Writes bytes at an offset.
 type WriteAt<'a> = dyn Fn(&[u8], u64) -> Result<(), LogError> + 'a;
 
-impl Draft<'_> {
+impl<'a> Draft<'a> {
+    /// Returns an entry of the main branch that has only a note.
+    pub fn of_note(kind: EntryKind, note: Cow<'a, [u8]>) -> Draft<'a> {
+        Draft {
+            kind,
+            term: Term(0),
+            branch: BranchId::MAIN,
+            base: Version(0),
+            page_size: 0,
+            page_count: 0,
+            pages: &[],
+            stored: Box::new(|n| unreachable!("page {n} of an entry without pages")),
+            schema: &[],
+            changeset: &[],
+            derived: false,
+            fast_forward: false,
+            note,
+        }
+    }
+
+    /// Returns an entry with the fields of `header`, but without its pages and changesets.
+    pub(crate) fn of_header(kind: EntryKind, header: &Header, note: Cow<'a, [u8]>) -> Draft<'a> {
+        let Header { term, branch, base, page_size, page_count, derived, fast_forward, .. } = *header;
+        Draft { term, branch, base, page_size, page_count, derived, fast_forward, ..Draft::of_note(kind, note) }
+    }
+
     /// Builds the header. `durable` is the newest durable version, and `more` is true if another
     /// entry of the same atomic group follows.
     pub(crate) fn header(

@@ -77,6 +77,7 @@ pub fn open_key_file(store: &Path, bytes: &[u8], given: Option<&GivenKey>) -> Re
     envelope.open(&given.key).map_err(corrupt(store))
 }
 
+/// Returns the id of the master key as text, or `None` if the store is not encrypted.
 pub fn master_id(disk: &dyn Disk, store: &Path) -> Result<Option<String>, LogError> {
     let Some(bytes) = read(disk, store)? else { return Ok(None) };
     Ok(Some(Envelope::read(&bytes).map_err(LogError::unreadable(&path_of(store)))?.master().to_string()))

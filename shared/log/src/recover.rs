@@ -152,7 +152,8 @@ fn find_end(
 /// Fails if the log ends before a version that is known to have been durable.
 fn check_no_data_loss(segment: &Segment, end: LogEnd, durable: Version) -> Result<(), LogError> {
     if !segment.is_zero_from(end.position)?
-        && let Some((later, version)) = segment.later_entry(end.position, end.version)?
+        && let Some((later, Header { version, .. })) =
+            segment.next_entry(end.position, &|header| header.durable_before() > end.version)?
     {
         let reason = format!("the entry here is broken, but was durable before version {version} at byte {later}");
         return Err(LogError::corrupt(segment.path(), end.position, reason));

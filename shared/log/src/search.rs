@@ -35,13 +35,6 @@ impl Segment {
         })
     }
 
-    /// Finds a valid entry from `offset` on which proves that a version after `version` was
-    /// durable. Returns its offset and version.
-    pub(crate) fn later_entry(&self, offset: u64, version: Version) -> Result<Option<(u64, Version)>, LogError> {
-        let later = self.next_entry(offset, &|header| header.durable_before() > version)?;
-        Ok(later.map(|(at, header)| (at, header.version)))
-    }
-
     /// Returns the offset and header of the first valid, `wanted` entry at or after `offset`.
     pub(crate) fn next_entry(
         &self,

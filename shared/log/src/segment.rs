@@ -429,7 +429,7 @@ impl Segment {
         let bytes = self.bytes(offset, entry::frame_bytes(frame.stored))?;
         let stored = check_frame(bytes, frame.stored).map_err(failed)?;
         let Some(cipher) = &self.cipher else { return Ok(Cow::Borrowed(stored)) };
-        let nonce = self.bytes(entry + entry::NONCE_AT.0, entry::NONCE_AT.1)?.try_into().expect("as many bytes");
+        let nonce = self.bytes(entry + entry::NONCE_AT.0, entry::NONCE_AT.1)?.array_at(0);
         entry::decrypt_frame(&EntryCipher { cipher, nonce }, frame, stored).map(Cow::Owned).map_err(failed)
     }
 
@@ -448,7 +448,7 @@ impl Segment {
             page.copy_from_slice(check_frame(bytes, frame.stored).map_err(failed)?);
             return Ok(());
         };
-        let nonce = self.bytes(entry + entry::NONCE_AT.0, entry::NONCE_AT.1)?.try_into().expect("as many bytes");
+        let nonce = self.bytes(entry + entry::NONCE_AT.0, entry::NONCE_AT.1)?.array_at(0);
         let encrypted = &bytes[..frame.stored.bytes() as usize];
         // The tag suffices. If it fails, the checksum distinguishes corruption from tampering.
         entry::decrypt_image(&EntryCipher { cipher, nonce }, frame, encrypted, page)

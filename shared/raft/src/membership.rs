@@ -8,7 +8,6 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use maniac_base::{BranchId, Term, Version};
 use maniac_log::{Draft, EntryCopy, EntryKind};
 use openraft::Membership;
 
@@ -39,22 +38,7 @@ pub fn encode(members: &Members) -> Vec<u8> {
 
 /// Builds an entry without pages for Raft's own use. It inherits the previous entry's commit time.
 pub fn entry(kind: EntryKind, note: &[u8]) -> EntryCopy {
-    let draft = Draft {
-        kind,
-        term: Term(0),
-        branch: BranchId::MAIN,
-        base: Version(0),
-        page_size: 0,
-        page_count: 0,
-        pages: &[],
-        stored: Box::new(|_| unreachable!("an entry without pages")),
-        schema: &[],
-        changeset: &[],
-        derived: false,
-        fast_forward: false,
-        note: Cow::Borrowed(note),
-    };
-    draft.copy(0).expect("encoding an entry without pages cannot fail")
+    Draft::of_note(kind, Cow::Borrowed(note)).copy(0).expect("encoding an entry without pages cannot fail")
 }
 
 /// Returns `None` if the bytes are not a valid membership.

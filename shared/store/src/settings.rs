@@ -11,6 +11,7 @@ use crate::commit::request::control_entry;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::followed_file::effective_compression;
+use crate::index::Index;
 use crate::retention::Retention;
 use crate::size_limits::SizeLimits;
 use crate::store::Store;
@@ -32,7 +33,7 @@ impl<'a> Settings<'a> {
     /// # Errors
     /// Fails if the entry cannot be committed, as for [`Store::commit`].
     pub fn set_retention(&self, retention: Retention) -> Result<(), StoreError> {
-        self.append_retention(Some(retention))
+        self.append(EntryKind::Retention, |_| retention.encode().to_vec())
     }
 
     /// Returns the limits on the size of the history.
@@ -49,11 +50,7 @@ impl<'a> Settings<'a> {
     /// # Errors
     /// Fails if the entry cannot be committed, as for [`Store::commit`].
     pub fn set_size_limits(&self, limits: SizeLimits) -> Result<(), StoreError> {
-        Appender::new(self.store).append_control(BranchId::MAIN, move |index, _| {
-            let head = self.epochs.known_branch(index, BranchId::MAIN)?.head();
-            Ok(control_entry(EntryKind::SizeLimits, BranchId::MAIN, head, limits.encode()))
-        })?;
-        Ok(())
+        self.append(EntryKind::SizeLimits, |_| limits.encode())
     }
 
     /// Returns the compression of checkpointed pages.
@@ -73,18 +70,14 @@ impl<'a> Settings<'a> {
         if self.compression()? == compression {
             return Ok(());
         }
-        Appender::new(self.store).append_control(BranchId::MAIN, move |index, _| {
-            let head = self.epochs.known_branch(index, BranchId::MAIN)?.head();
-            Ok(control_entry(EntryKind::Compression, BranchId::MAIN, head, compression.encode().to_vec()))
-        })?;
-        Ok(())
+        self.append(EntryKind::Compression, |_| compression.encode().to_vec())
     }
 
     /// Appends an entry that changes nothing, by repeating the current retention. In a cluster that
     /// could undo another node's change, so a blank entry is used there.
     pub(crate) fn append_noop(&self) -> Result<(), StoreError> {
         if !self.log.is_replica() {
-            return self.append_retention(None);
+            return self.append(EntryKind::Retention, |index| index.retention().encode().to_vec());
         }
         Appender::new(self.store).append_control(BranchId::MAIN, |_, _| {
             Ok(control_entry(EntryKind::Blank, BranchId::MAIN, Version(0), Vec::new()))
@@ -92,11 +85,11 @@ impl<'a> Settings<'a> {
         Ok(())
     }
 
-    fn append_retention(&self, retention: Option<Retention>) -> Result<(), StoreError> {
-        Appender::new(self.store).append_control(BranchId::MAIN, move |index, _| {
+    /// Appends an entry that describes the whole store. `note` gets the latest index.
+    fn append(&self, kind: EntryKind, note: impl Fn(&Index) -> Vec<u8>) -> Result<(), StoreError> {
+        Appender::new(self.store).append_control(BranchId::MAIN, |index, _| {
             let head = self.epochs.known_branch(index, BranchId::MAIN)?.head();
-            let retention = retention.unwrap_or(index.retention());
-            Ok(control_entry(EntryKind::Retention, BranchId::MAIN, head, retention.encode().to_vec()))
+            Ok(control_entry(kind, BranchId::MAIN, head, note(index)))
         })?;
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use maniac_base::{BranchId, Term, Version};
+use maniac_base::{BranchId, Version};
 use maniac_log::{Draft, EntryKind, Prepared, TruncationCount};
 
 use crate::commit::id::PendingCommit;
@@ -43,20 +43,6 @@ pub(crate) fn control_entry(kind: EntryKind, branch: BranchId, base: Version, no
 
 impl ControlEntry {
     pub fn into_draft<'a>(self) -> Draft<'a> {
-        Draft {
-            kind: self.kind,
-            term: Term(0),
-            branch: self.branch,
-            base: self.base,
-            page_size: 0,
-            page_count: 0,
-            pages: &[],
-            stored: Box::new(|n| unreachable!("page {n} of an entry without pages")),
-            schema: &[],
-            changeset: &[],
-            derived: false,
-            fast_forward: false,
-            note: Cow::Owned(self.note),
-        }
+        Draft { branch: self.branch, base: self.base, ..Draft::of_note(self.kind, Cow::Owned(self.note)) }
     }
 }
