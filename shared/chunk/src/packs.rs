@@ -79,17 +79,8 @@ impl Packs {
     pub fn with(&self, numbers: impl IntoIterator<Item = u32>) -> Packs {
         let keep = |number| (number, self.packs.get(&number).cloned().unwrap_or_default());
         let packs = numbers.into_iter().map(keep).collect();
-        let (disk, dir, keys) = (self.disk.clone(), self.dir.clone(), self.keys.clone());
-        Packs {
-            disk,
-            dir,
-            store: self.store,
-            page_size: self.page_size,
-            keys,
-            verified: VerifiedSet::default(),
-            cached: ItemCache::default(),
-            packs,
-        }
+        let empty = Packs::new(self.disk.clone(), self.dir.clone(), self.store, self.page_size, []);
+        Packs { packs, keys: self.keys.clone(), ..empty }
     }
 
     /// Returns the union of two sets. If a pack is open both before and after its re-encryption,

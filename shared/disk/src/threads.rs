@@ -52,7 +52,7 @@ pub fn spawn<T: Send + 'static>(name: &str, run: impl FnOnce() -> T + Send + 'st
     spawn_with(Builder::new().name(name.into()), run)
 }
 
-/// Like [`spawn`], for a thread with further settings.
+/// Like [`spawn`], for a thread with further settings. It fails in the same way.
 #[expect(clippy::disallowed_methods, reason = "all threads start here")]
 pub fn spawn_with<T: Send + 'static>(
     builder: Builder,

@@ -1,7 +1,5 @@
 //! Scans a segment that may contain corrupt or incomplete entries.
 
-use maniac_base::Version;
-
 use crate::entry::{self, Checked, Header};
 use crate::error::LogError;
 use crate::segment::Segment;
@@ -88,6 +86,7 @@ mod tests {
     use std::fs::File;
     use std::sync::Arc;
 
+    use maniac_base::Version;
     use maniac_disk::Disk;
     use maniac_disk::os::Os;
 

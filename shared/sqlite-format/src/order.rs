@@ -29,7 +29,7 @@ impl KeyOrder {
     }
 
     /// Compares a key with a record. Text in the key must be in the database's encoding.
-    pub fn compare_key(&self, key: &[Value<'_>], record: (&[u8], &RecordFields)) -> Ordering {
+    pub(crate) fn compare_key(&self, key: &[Value<'_>], record: (&[u8], &RecordFields)) -> Ordering {
         self.compare_by(|i| (key.get(i).cloned().unwrap_or_default(), field(record, i)))
     }
 

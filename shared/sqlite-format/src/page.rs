@@ -124,7 +124,7 @@ impl<'s> TreePage<'s> {
         Ok(rowid as i64)
     }
 
-    /// Iterates over the children from left to right.
+    /// Iterates over the children from left to right. An item fails like [`TreePage::child`].
     pub fn children(&self) -> impl Iterator<Item = Result<PageNo, FormatError>> + '_ {
         (0..self.child_count()).map(|i| self.child(i))
     }
@@ -138,7 +138,7 @@ impl<'s> TreePage<'s> {
     ///
     /// # Errors
     /// [`FormatError::Malformed`] if the cell is invalid or lies outside the page.
-    pub fn cell_offset(&self, i: usize) -> Result<usize, FormatError> {
+    fn cell_offset(&self, i: usize) -> Result<usize, FormatError> {
         let at = self.pointers + 2 * i;
         let offset = usize::from(u16::from_be_bytes([self.bytes[at], self.bytes[at + 1]]));
         // Four bytes hold the child of an interior cell, and are the smallest cell that SQLite

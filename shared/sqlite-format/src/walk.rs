@@ -2,10 +2,8 @@
 
 use maniac_base::PageNo;
 
+use crate::seek::MAX_DEPTH;
 use crate::{Cell, Database, FormatError, TreePage};
-
-/// SQLite's limit on the depth of a b-tree.
-const MAX_DEPTH: usize = 20;
 
 /// An in-order iterator over the rows of a table b-tree or the entries of an index b-tree.
 pub struct TreeWalk<'s> {

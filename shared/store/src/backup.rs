@@ -14,18 +14,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::Version;
-use maniac_chunk::{Packs, pack_path};
+use maniac_chunk::pack_path;
 use maniac_disk::{File, Open};
 use maniac_log::{HEADER, Log, LogEnd, Segment, segment_path};
 use rustc_hash::FxHashSet;
 
 use crate::cluster_node::ClusterNode;
-use crate::epoch::pack_directory;
 use crate::error::StoreError;
 use crate::fsck::Fsck;
 use crate::lock::{CheckpointLock, Task, TaskLock, reload_keys};
 use crate::manifests::catalog;
-use crate::manifests::manifest::Manifest;
+use crate::manifests::manifest::{Manifest, ManifestFiles, packs_of};
 use crate::open::OpenOptions;
 use crate::permissions::Permissions;
 use crate::refs::Refs;
@@ -176,14 +175,7 @@ impl<'a> Backup<'a> {
         }
         let Some(oldest) = manifests.first() else { return Ok((None, 0)) };
         let numbers: BTreeSet<u32> = manifests.iter().flat_map(|manifest| manifest.packs.iter().copied()).collect();
-        let packs = Packs::new(
-            disk.clone(),
-            pack_directory(self.log),
-            self.store.id().0,
-            oldest.page_size,
-            numbers.iter().copied(),
-        )
-        .with_keys(self.log.shared_keys());
+        let packs = packs_of(self.log, oldest.page_size, numbers.iter().copied());
         let mut seen = FxHashSet::default();
         for manifest in &manifests {
             let mut corruption = None;
@@ -214,9 +206,8 @@ impl<'a> Backup<'a> {
             file.sync_all().map_err(StoreError::io(&to, "fsync"))?;
         }
         disk.sync_directory(&chunks).map_err(StoreError::io(&chunks, "fsync"))?;
-        manifests
-            .iter()
-            .try_for_each(|manifest| manifest.write(&**disk, target, self.store.id(), self.log.data_keys()))?;
+        let files = ManifestFiles { store: target, ..ManifestFiles::of(self.log) };
+        manifests.iter().try_for_each(|manifest| files.write(manifest))?;
         Ok(((!is_whole).then(|| Version(oldest.segment.0 - 1)), copied))
     }
 

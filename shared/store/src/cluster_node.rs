@@ -149,10 +149,7 @@ impl<'a> ClusterNode<'a> {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn term_of(&self, version: Version) -> Result<Option<Term>, StoreError> {
-        let epoch = self.epochs.current();
-        let index = epoch.index.read();
-        let entry = index.entry(version).map(|at| epoch.log_reader.segment(at.segment).entry(at.offset));
-        Ok(entry.transpose()?.map(|entry| entry.header.term))
+        Ok(self.epochs.current().header(version)?.map(|header| header.term))
     }
 
     /// Returns the version of a proposed transaction, or `None` if it has not taken effect here.

@@ -90,7 +90,8 @@ pub struct Unreadable {
     pub reason: String,
 }
 
-/// The iterator that [`Store::entries`] returns.
+/// The iterator that [`Store::entries`] returns. An item is `HistoryPruned` if the entry is no
+/// longer stored, and `Log` or `Archive` if it cannot be read.
 pub struct Entries {
     store: Arc<Store>,
     /// The epoch that is being read.
@@ -157,7 +158,8 @@ impl Entries {
         Ok(Entries { transactions: self.transactions, reach: self.reach, ..Entries::new(&self.store, branch, after)? })
     }
 
-    /// Yields only the headers, at a cost that is independent of the size of the entries.
+    /// Yields only the headers, at a cost that is independent of the size of the entries. Its
+    /// items fail as those of [`Entries`] do.
     pub fn headers(mut self) -> impl Iterator<Item = Result<Header, StoreError>> {
         std::iter::from_fn(move || {
             let position = self.find()?;

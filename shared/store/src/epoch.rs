@@ -13,7 +13,7 @@ use std::sync::Arc;
 use lru::LruCache;
 use maniac_base::{Kind, Version};
 use maniac_chunk::Packs;
-use maniac_log::{Cursor, Log, LogReader};
+use maniac_log::{Cursor, Header, Log, LogReader};
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxBuildHasher;
 
@@ -44,12 +44,13 @@ pub(crate) struct Epoch {
 const CACHED_PAGES: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 
 impl Epoch {
-    /// Starts an epoch at a checkpoint or at the start of the log, without reading any entry.
-    fn begin(log: &Arc<Log>, manifest: Option<&Manifest>) -> Result<Epoch, StoreError> {
-        let Some(manifest) = manifest else {
-            let index = Index::new(log.start()?, log.created_ms());
-            return Ok(Epoch::of(index, log.reader()?, None));
-        };
+    /// Starts an epoch at the start of the log, without reading any entry.
+    pub fn from_log_start(log: &Arc<Log>) -> Result<Epoch, StoreError> {
+        Ok(Epoch::of(Index::new(log.start()?, log.created_ms()), log.reader()?, None))
+    }
+
+    /// Starts an epoch at a checkpoint, without reading any entry.
+    pub fn from_checkpoint(log: &Arc<Log>, manifest: &Manifest) -> Result<Epoch, StoreError> {
         let packs = open_packs(log, manifest)?;
         let log_reader = log.reader_at(manifest.segment, manifest.offset)?;
         Ok(Epoch::of(Index::from_checkpoint(manifest), log_reader, Some(packs)))
@@ -68,7 +69,7 @@ impl Epoch {
 
     /// Starts an epoch at the newest readable checkpoint, or else at the start of the log.
     pub fn newest(log: &Arc<Log>) -> Result<Epoch, StoreError> {
-        let checkpoints = || catalog::list(&**log.disk(), log.path());
+        let checkpoints = || catalog::versions(log);
         retry_during_pruning(log, || {
             loop {
                 let before = checkpoints()?;
@@ -76,7 +77,7 @@ impl Epoch {
                     return Ok(epoch);
                 }
                 // A checkpoint of a version that was not visible yet may have replaced all others.
-                let whole = Epoch::begin(log, None)?;
+                let whole = Epoch::from_log_start(log)?;
                 if checkpoints()? == before {
                     return Ok(whole);
                 }
@@ -84,12 +85,15 @@ impl Epoch {
         })
     }
 
-    pub fn from_checkpoint(log: &Arc<Log>, manifest: &Manifest) -> Result<Epoch, StoreError> {
-        Epoch::begin(log, Some(manifest))
+    /// Returns the header of an entry, if it is indexed. The caller must not hold the index's lock.
+    pub fn header(&self, version: Version) -> Result<Option<Header>, StoreError> {
+        let entry = self.index.read().entry(version).map(|at| self.log_reader.segment(at.segment).entry(at.offset));
+        Ok(entry.transpose()?.map(|entry| entry.header))
     }
 
-    pub fn from_log_start(log: &Arc<Log>) -> Result<Epoch, StoreError> {
-        Epoch::begin(log, None)
+    /// Returns true if the entry commits atomically with the next one.
+    pub fn is_inside_group(&self, version: Version) -> Result<bool, StoreError> {
+        Ok(self.header(version)?.is_some_and(|header| header.more))
     }
 
     /// Indexes the entries up to `target`, inclusive. Stops with `MissingCheckpoint` before a bulk
@@ -135,7 +139,7 @@ pub(crate) fn newest_checkpoint(
     max: Version,
     fits: &dyn Fn(&Manifest) -> bool,
 ) -> Result<Option<(Epoch, Option<Version>)>, StoreError> {
-    let checkpoints = catalog::list(&**log.disk(), log.path())?;
+    let checkpoints = catalog::versions(log)?;
     // Filter by version first, because a manifest lists all branches and can be large.
     let (before, after) = checkpoints.split_at(checkpoints.partition_point(|version| *version <= max));
     let (mut next, mut unreadable) = (after.first().copied(), None);
@@ -146,7 +150,7 @@ pub(crate) fn newest_checkpoint(
                 next = Some(version);
                 continue;
             }
-            _ => manifest.and_then(|manifest| Epoch::begin(log, Some(&manifest))),
+            _ => manifest.and_then(|manifest| Epoch::from_checkpoint(log, &manifest)),
         };
         match epoch {
             Ok(epoch) => return Ok(Some((epoch, next))),
@@ -165,7 +169,7 @@ pub(crate) fn newest_checkpoint(
 
 /// Runs `read`, and retries if it fails while the set of checkpoints or segments changes.
 pub(crate) fn retry_during_pruning<T>(log: &Log, read: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
-    let there = || Ok::<_, StoreError>((catalog::list(&**log.disk(), log.path())?, log.list()?));
+    let there = || Ok::<_, StoreError>((catalog::versions(log)?, log.list()?));
     loop {
         let before = there()?;
         match read() {

@@ -124,7 +124,7 @@ impl EpochSet {
 
     /// Switches to the newest checkpoint if it is visible and newer than the current epoch's.
     pub fn switch_if_outdated(&self) -> Result<(), StoreError> {
-        let newest = catalog::list(&**self.log.disk(), self.log.path())?.last().copied();
+        let newest = catalog::versions(&self.log)?.last().copied();
         if newest
             .is_some_and(|newest| newest > self.current.read().index.read().start() && newest <= self.log.visible())
         {
@@ -315,7 +315,7 @@ impl EpochSet {
         let (epoch, end) = match newest_checkpoint(&self.log, max, fits)? {
             Some(found) => found,
             None => {
-                let first = catalog::list(&**self.log.disk(), self.log.path())?.first().copied();
+                let first = catalog::versions(&self.log)?.first().copied();
                 if let Some(oldest) = first.filter(|_| self.log.start().is_ok_and(|start| start > Version(0))) {
                     return Err(self.pruned_error(asked(), oldest));
                 }
@@ -379,7 +379,7 @@ impl EpochSet {
         at: Version,
     ) -> Result<Option<Version>, StoreError> {
         retry_during_pruning(&self.log, || {
-            let Some(oldest) = catalog::list(&**self.log.disk(), self.log.path())?.first().copied() else {
+            let Some(oldest) = catalog::versions(&self.log)?.first().copied() else {
                 return Ok(None);
             };
             let branches = Manifest::read(&self.log, oldest)?.branches;
@@ -421,10 +421,7 @@ impl EpochSet {
     pub fn last_complete_version(&self) -> Result<Version, StoreError> {
         let mut head = self.refresh()?;
         let epoch = self.current();
-        let index = epoch.index.read();
-        while let Some(meta) = index.entry(head)
-            && epoch.log_reader.segment(meta.segment).entry(meta.offset)?.header.more
-        {
+        while epoch.is_inside_group(head)? {
             head = Version(head.0 - 1);
         }
         Ok(head)

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use maniac_base::{Kind, Unreadable, Version};
+use maniac_base::{Kind, Version};
 use maniac_chunk::ChunkError;
 use maniac_log::LogError;
 
@@ -228,11 +228,6 @@ impl StoreError {
             Err(error) if error.kind() == Kind::NewerFormat => Err(error),
             read => Ok(read.inspect_err(|error| tracing::debug!(%error, "skipping an unreadable file")).ok()),
         }
-    }
-
-    pub(crate) fn unreadable(path: &Path) -> impl Fn(Unreadable) -> StoreError {
-        let of = LogError::unreadable(path);
-        move |unreadable| of(unreadable).into()
     }
 
     /// Returns a closure for `map_err` that adds the path and the failed action to an I/O error.

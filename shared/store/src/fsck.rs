@@ -24,7 +24,7 @@ use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::lock::CheckpointLock;
 use crate::manifests::catalog;
-use crate::manifests::manifest::Manifest;
+use crate::manifests::manifest::{Manifest, ManifestFiles};
 use crate::open::OpenOptions;
 use crate::replication::partial::disk_at;
 use crate::snapshot::Snapshot;
@@ -148,7 +148,7 @@ impl<'a> Fsck<'a> {
     fn compare_checkpoints(&self, issues: &mut Vec<FsckIssue>) -> Result<(), StoreError> {
         let whole = self.log.start()? == Version(0);
         let mut before: Option<Manifest> = None;
-        for version in catalog::list(&**self.log.disk(), self.log.path())? {
+        for version in catalog::versions(self.log)? {
             let manifest = Manifest::read(self.log, version)?;
             let epoch = match &before {
                 Some(before) => Some(Epoch::from_checkpoint(self.log, before)?),
@@ -250,31 +250,22 @@ impl FileCheck<'_> {
     }
 
     fn check_checkpoints(&mut self, store: StoreId) -> Result<(), StoreError> {
-        let (disk, path) = (&**self.disk, self.path);
+        let (disk, path, keys) = (&**self.disk, self.path, self.keys.clone());
+        let files = ManifestFiles { disk, store: path, id: store, keys: keys.as_deref() };
         let (mut seen, mut packs_seen) = (FxHashSet::default(), BTreeSet::new());
         for version in catalog::list_copies(disk, path)? {
-            if let Err(error) = Manifest::read_copy(disk, path, store, version, self.keys.as_deref()) {
+            if let Err(error) = files.read_copy(version) {
                 self.issues.push(FsckIssue::new(path, error, " (a copy of a manifest; maniac_rebuild() recreates it)"));
             }
         }
         for version in catalog::list(disk, path)? {
-            let manifest = match Manifest::read_original(disk, path, store, version, self.keys.as_deref()) {
-                Ok(manifest) => manifest,
-                Err(error) => match Manifest::read_copy(disk, path, store, version, self.keys.as_deref()) {
-                    Ok(manifest) => {
-                        self.issues.push(FsckIssue::new(
-                            path,
-                            error,
-                            " (an intact copy exists; maniac_rebuild() restores it)",
-                        ));
-                        manifest
-                    }
-                    Err(_) => {
-                        self.issues.push(FsckIssue::new(path, error, ""));
-                        continue;
-                    }
-                },
-            };
+            let manifest = files.read_original(version).or_else(|error| {
+                let copy = files.read_copy(version);
+                let advice = if copy.is_ok() { " (an intact copy exists; maniac_rebuild() restores it)" } else { "" };
+                self.issues.push(FsckIssue::new(path, error, advice));
+                copy
+            });
+            let Ok(manifest) = manifest else { continue };
             let segment = segment_path(path, manifest.segment);
             if disk.stat(&segment).is_err() {
                 let reason = format!("it is missing, and the log continues in it after checkpoint {version}");

@@ -22,7 +22,7 @@ use crate::epoch::pack_directory;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::lock::{CheckpointLock, reload_keys};
-use crate::manifests::manifest::Manifest;
+use crate::manifests::manifest::{Manifest, ManifestFiles, packs_of};
 use crate::manifests::repair::restore_catalog;
 use crate::manifests::{catalog, encrypted_manifest};
 use crate::settings::Settings;
@@ -119,14 +119,12 @@ impl<'a> KeyRotation<'a> {
         let numbers: BTreeSet<u32> = manifests.iter().flat_map(|manifest| manifest.packs.iter().copied()).collect();
         if let Some(number) = numbers.iter().find(|number| self.has_older_key(keys, **number)) {
             let roots: Vec<Root> = manifests.iter().flat_map(Manifest::roots).copied().collect();
-            let (dir, page_size) = (pack_directory(self.log), manifests[0].page_size);
-            let packs = Packs::new(disk.clone(), dir, self.store.id().0, page_size, numbers.iter().copied());
-            packs.with_keys(self.log.shared_keys()).reencrypt(*number, &roots)?;
+            packs_of(self.log, manifests[0].page_size, numbers.iter().copied()).reencrypt(*number, &roots)?;
             return Ok(true);
         }
         let older = self.manifests_with_older_keys(keys)?;
         if let Some(manifest) = manifests.iter().find(|manifest| older.contains(&manifest.version)) {
-            manifest.write(&**disk, store, self.store.id(), self.log.data_keys())?;
+            ManifestFiles::of(self.log).write(manifest)?;
             catalog::copy(&**disk, store, manifest.version)?;
             return Ok(true);
         }

@@ -35,6 +35,7 @@ mod entries;
 mod epoch;
 mod epoch_set;
 mod error;
+mod files;
 mod followed_file;
 mod free_space;
 mod fsck;

@@ -69,7 +69,7 @@ impl<'a> Rebuilder<'a> {
     fn corrupt_checkpoints(&self) -> Result<Vec<Version>, StoreError> {
         let (mut sound, mut corrupt) = (FxHashSet::default(), Vec::new());
         let mut has_other = self.log.start()? == Version(0);
-        for version in catalog::list(&**self.log.disk(), self.store.path())? {
+        for version in catalog::versions(self.log)? {
             let (mut is_intact, mut has_bulk_tree) = (false, false);
             if let Some(manifest) = StoreError::readable(Manifest::read(self.log, version))? {
                 has_bulk_tree = manifest.bulk_root.is_some();
@@ -101,7 +101,7 @@ impl<'a> Rebuilder<'a> {
     fn check_readable_without(&self, corrupt: &[Version]) -> Result<(), StoreError> {
         // Cached epochs may hold files open that have been removed.
         self.epochs.clear_past();
-        let (head, all) = (self.store.head(), catalog::list(&**self.log.disk(), self.store.path())?);
+        let (head, all) = (self.store.head(), catalog::versions(self.log)?);
         let epoch = Arc::new(match all.into_iter().rfind(|version| !corrupt.contains(version)) {
             Some(sound) => Epoch::from_checkpoint(self.log, &Manifest::read(self.log, sound)?)?,
             None => Epoch::from_log_start(self.log)?,

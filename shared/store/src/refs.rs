@@ -347,7 +347,7 @@ impl<'a> Refs<'a> {
         }
         self.epochs.refresh()?;
         self.epochs.switch_if_outdated()?;
-        let checkpoints = catalog::list(&**self.log.disk(), self.log.path())?;
+        let checkpoints = catalog::versions(self.log)?;
         let epoch = self.epochs.current();
         let index = epoch.index.read();
         let is_new = branch >= index.next_branch();
@@ -401,7 +401,7 @@ impl<'a> Refs<'a> {
             self.epochs.switch_if_outdated()?;
             let moved = Cell::new(false);
             let appended = Appender::new(self.store).append_control(about, |index, _| {
-                let checkpoints = catalog::list(&**self.log.disk(), self.log.path())?;
+                let checkpoints = catalog::versions(self.log)?;
                 moved.set(checkpoints.last().is_some_and(|newest| *newest > index.start()));
                 let Reference { kind, branch, to: (referred, at), note } = refer(index)?;
                 match self.epochs.pruned_dependency(index, &checkpoints, referred, at)? {

@@ -74,7 +74,7 @@ impl HistoryStatus {
         let (log, limits) = (store.log(), store.epochs().current().index.read().size_limits());
         retry_during_pruning(log, || {
             // The status must also be available while a manifest is corrupt.
-            let versions = catalog::list(&**log.disk(), log.path())?;
+            let versions = catalog::versions(log)?;
             let checkpoints: Vec<Manifest> =
                 versions.into_iter().flat_map(|version| Manifest::read(log, version)).collect();
             let (usage, start) = (DiskUsage::read(log, &checkpoints)?, log.start()?);

@@ -76,6 +76,7 @@ pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
 }
 
 /// Returns the type of the file system that has `path`, if it is FUSE or a network file system.
+/// Fails if the path cannot be examined.
 pub fn nonlocal_file_system(path: &Path) -> io::Result<Option<String>> {
     // The numbers are those of statfs(2) and of stat(1). virtiofs has that of FUSE.
     let name = match rustix::fs::statfs(path)?.f_type as u32 {

@@ -3,7 +3,6 @@
 use std::ffi::CStr;
 use std::fs::File;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::Duration;
 use std::{io, mem, ptr};
@@ -90,6 +89,7 @@ pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
 }
 
 /// Returns the type of the file system that has `path`, if it is FUSE or a network file system.
+/// Fails if the path cannot be examined.
 pub fn nonlocal_file_system(path: &Path) -> io::Result<Option<String>> {
     let stat = rustix::fs::statfs(path)?;
     let name: String =

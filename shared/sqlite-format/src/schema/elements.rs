@@ -60,7 +60,8 @@ impl<'t> TableText<'t> {
     }
 }
 
-fn text<'t>(sql: &'t str, tokens: &[Token<'t>]) -> &'t str {
+/// Returns the source text from the first token to the last.
+pub(super) fn text<'t>(sql: &'t str, tokens: &[Token<'t>]) -> &'t str {
     match (tokens.first(), tokens.last()) {
         (Some(first), Some(last)) => &sql[first.start..last.end()],
         _ => "",

@@ -1,5 +1,6 @@
 //! Parses the module arguments of CREATE VIRTUAL TABLE.
 
+use super::elements::text;
 use super::lexer::{Kind, Token, tokens};
 
 /// The USING clause of a CREATE VIRTUAL TABLE statement.
@@ -58,17 +59,11 @@ impl ModuleCall {
 impl ModuleArgument {
     fn new(sql: &str, tokens: &[Token<'_>]) -> ModuleArgument {
         let name = tokens.first().filter(|token| token.can_be_name()).map(Token::unquoted).unwrap_or_default();
-        let text = match tokens {
-            [first, .., last] => sql[first.start..last.end()].to_owned(),
-            [only] => only.text.to_owned(),
-            [] => String::new(),
-        };
         let value = tokens.get(1).filter(|sign| sign.is_sign("=")).map(|_| match &tokens[2..] {
             [only] => only.unquoted(),
-            [first, .., last] => sql[first.start..last.end()].to_owned(),
-            [] => String::new(),
+            value => text(sql, value).to_owned(),
         });
-        ModuleArgument { name, value, text }
+        ModuleArgument { name, value, text: text(sql, tokens).to_owned() }
     }
 }
 

@@ -25,12 +25,13 @@ use crate::compression_scheduler::{Request, compress};
 use crate::epoch::{Epoch, pack_directory};
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
+use crate::files::remove_file;
 use crate::followed_file::effective_compression;
 use crate::free_space::maintenance_budget;
 use crate::index::{BranchState, Index, Point};
 use crate::lock::{CheckpointLock, reload_keys, with_checkpoint_lock};
 use crate::manifests::catalog;
-use crate::manifests::manifest::{BranchRecord, Manifest, Pin};
+use crate::manifests::manifest::{BranchRecord, Manifest, ManifestFiles, Pin, packs_of};
 use crate::manifests::repair::restore_catalog;
 use crate::retention::{DAY_MS, Retention, STEPS};
 use crate::snapshot::Snapshot;
@@ -408,21 +409,19 @@ impl<'a> Checkpointer<'a> {
             // not get a bulk transaction.
             (page_size, is_possible, if bulk.is_some() { 0 } else { self.segment_bytes(&index, trigger, created_ms) })
         };
-        if !is_possible || self.is_inside_group(&epoch, version)? {
+        if !is_possible || epoch.is_inside_group(version)? {
             return Ok(None);
         }
         self.log.durable_to(version, self.log.truncations())?;
         // End the segment, so that the log before the checkpoint can be removed as whole files.
         let end = self.log.end_segment(segment_bytes)?;
         let (segment, offset) = if end.version == version { (end.segment, end.position) } else { position };
-        let disk = self.log.disk();
         create_directories(self.log)?;
         let number = next_pack(self.log, epoch.index.read().last_pack())?;
         let moved = bulk.into_iter().flat_map(|bulk| bulk.pages.packs().numbers());
         let mut unreferenced =
             UnreferencedPacks { log: self.log, numbers: moved.chain(number..number + MAX_NEW_PACKS).collect() };
-        let none = Packs::new(disk.clone(), pack_directory(self.log), self.store.id().0, page_size, [])
-            .with_keys(self.log.shared_keys());
+        let none = packs_of(self.log, page_size, []);
         let packs = epoch.packs.as_ref().unwrap_or(&none);
         let with_bulk = bulk.map(|bulk| bulk.move_into(self.log, packs)).transpose()?;
         let packs = with_bulk.as_ref().unwrap_or(packs);
@@ -447,7 +446,7 @@ impl<'a> Checkpointer<'a> {
             epoch.index.read().forget_expired(&mut draft, &oldest);
         }
         let bytes = if writer.is_empty() { 0 } else { writer.finish()? };
-        let packs = packs.with(packs.numbers().chain((bytes > 0).then_some(number)).collect::<Vec<u32>>());
+        let packs = packs.with(packs.numbers().chain((bytes > 0).then_some(number)));
         let mut manifest = Manifest {
             segment,
             offset,
@@ -465,7 +464,7 @@ impl<'a> Checkpointer<'a> {
         };
         // Keep the packs from here on: the manifest may exist even if writing it fails.
         unreferenced.numbers.clear();
-        manifest.write(&**disk, self.log.path(), self.store.id(), self.log.data_keys())?;
+        ManifestFiles::of(self.log).write(&manifest)?;
         self.epochs.switch_to(Epoch::from_checkpoint(self.log, &manifest)?)?;
         tracing::info!(store = %self.log.path().display(), %version, bytes, compacted_bytes = copied, "checkpoint finished");
         Ok(Some(Checkpoint { version, bytes: bytes + copied }))
@@ -474,14 +473,14 @@ impl<'a> Checkpointer<'a> {
     /// Returns the checkpoint before which the log has been pruned, if it is readable.
     fn start_of_history(&self) -> Result<Option<Manifest>, StoreError> {
         let is_pruned = self.log.start()? > Version(0);
-        let oldest = catalog::list(&**self.log.disk(), self.log.path())?.first().copied();
+        let oldest = catalog::versions(self.log)?.first().copied();
         Ok(oldest.filter(|_| is_pruned).and_then(|version| Manifest::read(self.log, version).ok()))
     }
 
     /// Writes the trees at the end of a private epoch, and returns their manifest without its
     /// packs.
     pub(crate) fn draft(&self, epoch: &Arc<Epoch>, writer: &mut Writer) -> Result<Manifest, StoreError> {
-        let (cursor, version) = (*epoch.cursor.lock(), epoch.index.read().last());
+        let cursor = *epoch.cursor.lock();
         let pinned: BTreeSet<Point> = {
             let index = epoch.index.read();
             index.tags().map(|tag| (tag.branch, tag.version)).chain(index.ancestors()).collect()
@@ -494,24 +493,9 @@ impl<'a> Checkpointer<'a> {
             let (head, root) = tree.map_or((state.head(), Root::EMPTY), |tree| (tree.version, tree.root));
             (id, at_checkpoint(state, head, root))
         });
-        Ok(Manifest {
-            version,
-            time_ms: index.last_time_ms(),
-            segment: epoch.log_reader.segment(cursor.segment).first,
-            offset: cursor.offset,
-            page_size: index.page_size(),
-            branches: branches.collect(),
-            next_branch: index.next_branch(),
-            pins,
-            bulk_root: None,
-            tags: index.tags().cloned().collect(),
-            retention: index.retention(),
-            size_limits: index.size_limits(),
-            compression: effective_compression(self.log, &index),
-            packs: Vec::new(),
-            live_bytes: index.live_bytes(),
-            last_pack: index.last_pack(),
-        })
+        let segment = epoch.log_reader.segment(cursor.segment).first;
+        let settings = index.manifest_without_pages(effective_compression(self.log, &index));
+        Ok(Manifest { segment, offset: cursor.offset, branches: branches.collect(), pins, ..settings })
     }
 
     /// Returns the trees of all heads and of the `pinned` versions, and writes those that the
@@ -544,13 +528,6 @@ impl<'a> Checkpointer<'a> {
         }
         Ok(trees)
     }
-
-    /// Returns true if the entry commits atomically with the next one.
-    pub(crate) fn is_inside_group(&self, epoch: &Epoch, version: Version) -> Result<bool, StoreError> {
-        let index = epoch.index.read();
-        let Some(meta) = index.entry(version) else { return Ok(false) };
-        Ok(epoch.log_reader.segment(meta.segment).entry(meta.offset)?.header.more)
-    }
 }
 
 /// Removes the new packs of a failed checkpoint, so that retries do not accumulate them.
@@ -564,9 +541,7 @@ impl Drop for UnreferencedPacks<'_> {
         let (disk, dir) = (self.log.disk(), pack_directory(self.log));
         for number in self.numbers.drain(..) {
             // The next successful checkpoint prunes any that remain.
-            if let Err(error) = disk.remove(&pack_path(&dir, number))
-                && error.kind() != std::io::ErrorKind::NotFound
-            {
+            if let Err(error) = remove_file(&**disk, &pack_path(&dir, number)) {
                 tracing::warn!(pack = number, %error, "cannot remove a pack of a failed checkpoint");
             }
         }

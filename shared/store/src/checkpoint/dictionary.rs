@@ -24,9 +24,8 @@ pub(crate) fn with_dictionary(
     packs: &Packs,
     number: u32,
 ) -> Result<(Packs, u32, u32), StoreError> {
-    let same = |packs: &Packs| packs.with(packs.numbers().collect::<Vec<u32>>());
     if effective_compression(store.log(), &epoch.index.read()).method != Method::Zstd {
-        return Ok((same(packs), 0, number));
+        return Ok((packs.with(packs.numbers()), 0, number));
     }
     let branches: Vec<BranchId> = epoch.index.read().branches().map(|(id, _)| id).collect();
     let mut largest: Option<Snapshot> = None;
@@ -37,17 +36,19 @@ pub(crate) fn with_dictionary(
         }
     }
     let known = packs.newest_dictionary()?.map(|(pack, dictionary)| (pack, dictionary.pages()));
-    let Some(largest) = largest else { return Ok((same(packs), known.map_or(0, |(pack, _)| pack), number)) };
+    let Some(largest) = largest else {
+        return Ok((packs.with(packs.numbers()), known.map_or(0, |(pack, _)| pack), number));
+    };
     if let Some((pack, pages)) = known
         && largest.page_count() < pages.saturating_mul(RETRAIN_GROWTH)
     {
-        return Ok((same(packs), pack, number));
+        return Ok((packs.with(packs.numbers()), pack, number));
     }
     match Dictionary::train(&samples(&largest)?, largest.page_size(), largest.page_count()) {
-        None => Ok((same(packs), known.map_or(0, |(pack, _)| pack), number)),
+        None => Ok((packs.with(packs.numbers()), known.map_or(0, |(pack, _)| pack), number)),
         Some(dictionary) => {
             Writer::write_dictionary(packs, number, &dictionary)?;
-            let with = packs.with(packs.numbers().chain([number]).collect::<Vec<u32>>());
+            let with = packs.with(packs.numbers().chain([number]));
             Ok((with, number, number + 1))
         }
     }

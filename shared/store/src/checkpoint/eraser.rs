@@ -34,7 +34,7 @@ use crate::followed_file::effective_compression;
 use crate::free_space::maintenance_budget;
 use crate::lock::{reload_keys, with_checkpoint_lock};
 use crate::manifests::catalog;
-use crate::manifests::manifest::{Manifest, Pin};
+use crate::manifests::manifest::{Manifest, ManifestFiles, Pin, packs_of};
 use crate::manifests::repair::restore_catalog;
 use crate::settings::Settings;
 use crate::snapshot::Snapshot;
@@ -91,7 +91,7 @@ impl<'a> Eraser<'a> {
             return self.refuse(format!("the newest version is {head}"));
         }
         let (base, now) = (self.epoch_to(first)?, self.epochs.current());
-        if Checkpointer::new(self.store).is_inside_group(&base, first)? {
+        if base.is_inside_group(first)? {
             return self.refuse("it was committed together with the next version. Name that one");
         } else if base.index.read().page_size() == 0 {
             return self.refuse("no transaction precedes it");
@@ -188,7 +188,7 @@ impl<'a> Eraser<'a> {
             Some((epoch, _)) => epoch,
             None if self.log.start()? == Version(0) => Epoch::from_log_start(self.log)?,
             None => {
-                let oldest = catalog::list(&**self.log.disk(), self.log.path())?.first().copied().unwrap_or_default();
+                let oldest = catalog::versions(self.log)?.first().copied().unwrap_or_default();
                 return self.refuse(format!("the local history starts at version {oldest}. Name that or a later one"));
             }
         };
@@ -204,13 +204,11 @@ impl<'a> Eraser<'a> {
         head: Version,
         should_continue: &dyn Fn() -> bool,
     ) -> Result<(), StoreError> {
-        let (disk, path, id) = (self.log.disk(), self.log.path(), self.store.id());
         let (base, newest) = (self.epoch_to(self.first)?, self.epoch_to(head)?);
         let mut kept = BTreeMap::from_iter(Manifest::read_all(self.log)?.into_iter().map(|at| (at.version, at)));
         kept.retain(|version, _| *version >= base.index.read().start());
         let numbers = BTreeSet::from_iter(kept.values().flat_map(|at| at.packs.iter().copied()));
-        let old = Packs::new(disk.clone(), pack_directory(self.log), id.0, self.store.page_size(), numbers)
-            .with_keys(self.log.shared_keys());
+        let old = packs_of(self.log, self.store.page_size(), numbers);
         self.check_space(&old)?;
         kept.retain(|version, _| *version >= self.first);
         create_directories(self.log)?;
@@ -243,8 +241,8 @@ impl<'a> Eraser<'a> {
         unreferenced.numbers.truncate(1);
         // The newest comes first, so that no base is followed by a checkpoint in the old segment.
         for manifest in kept.values().rev() {
-            manifest.write(&**disk, path, id, self.log.data_keys())?;
-            catalog::copy(&**disk, path, manifest.version)?;
+            ManifestFiles::of(self.log).write(manifest)?;
+            catalog::copy(&**self.log.disk(), self.log.path(), manifest.version)?;
         }
         Ok(())
     }

@@ -3,7 +3,6 @@
 //! Pruning after an ordinary checkpoint tolerates some waste in packs and keeps the checkpoints of
 //! the last minute. An explicit collection removes those too.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,24 +131,9 @@ impl<'a> GarbageCollector<'a> {
         let epoch = self.epochs.current();
         let index = epoch.index.read();
         let packs = newest.iter().flat_map(|newest| &newest.packs).copied();
-        Manifest {
-            version,
-            time_ms: index.last_time_ms(),
-            segment: version.next(),
-            offset: 0,
-            page_size: index.page_size(),
-            branches: BTreeMap::new(),
-            next_branch: index.next_branch(),
-            pins: Vec::new(),
-            bulk_root: None,
-            tags: Vec::new(),
-            retention: index.retention(),
-            size_limits: index.size_limits(),
-            compression: effective_compression(self.log, &index),
-            packs: packs.filter(|pack| !sparse.contains(pack)).collect(),
-            live_bytes: 0,
-            last_pack: 0,
-        }
+        let packs = packs.filter(|pack| !sparse.contains(pack)).collect();
+        let settings = index.manifest_without_pages(effective_compression(self.log, &index));
+        Manifest { version, segment: version.next(), packs, ..settings }
     }
 
     /// Returns true if no history is retained, but the newest checkpoint is in the middle of a

@@ -9,6 +9,7 @@ use maniac_log::{LockFile, Log};
 
 use crate::epoch::pack_directory;
 use crate::error::StoreError;
+use crate::files::ensure_directory;
 use crate::lock::bulk_writer;
 use crate::manifests::catalog;
 
@@ -47,12 +48,8 @@ pub(crate) fn check_pack_number(first: u32, directory: &Path) -> Result<(), Stor
 
 /// Creates the directories of checkpoints durably, unless they exist.
 pub(crate) fn create_directories(log: &Log) -> Result<(), StoreError> {
-    for dir in [pack_directory(log), catalog::directory(log.path())] {
-        match log.disk().create_directory(&dir) {
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => (),
-            made => made.map_err(StoreError::io(&dir, "create the directory"))?,
-        }
-    }
+    ensure_directory(&**log.disk(), &pack_directory(log))?;
+    ensure_directory(&**log.disk(), &catalog::directory(log.path()))?;
     log.disk().sync_directory(log.path()).map_err(StoreError::io(log.path(), "fsync"))
 }
 

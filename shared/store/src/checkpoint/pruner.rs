@@ -186,7 +186,7 @@ impl<'a> Pruner<'a> {
     /// `Log` if a file cannot be read.
     pub fn purgeable_version(&self) -> Result<Version, StoreError> {
         // Checkpoints before the base have been removed, so only the first can be the base.
-        let Some(first) = catalog::list(&**self.log.disk(), self.log.path())?.first().copied() else {
+        let Some(first) = catalog::versions(self.log)?.first().copied() else {
             return Ok(Version(0));
         };
         let first = [Manifest::read(self.log, first)?];

@@ -22,7 +22,7 @@ use crate::checkpoint::pack_numbers::check_pack_number;
 use crate::checkpoint::trees::{StoredTrees, Update};
 use crate::epoch::Epoch;
 use crate::error::StoreError;
-use crate::manifests::manifest::{Manifest, Pin};
+use crate::manifests::manifest::{Manifest, ManifestFiles, Pin};
 use crate::replication::upload_state::UploadState;
 use crate::snapshot::Snapshot;
 use crate::store::Store;
@@ -55,7 +55,8 @@ impl<'a> Rebaser<'a> {
         should_continue: &dyn Fn() -> bool,
     ) -> Result<Vec<u32>, StoreError> {
         let directory = &UploadState::new(self.log).rebase_directory();
-        let theirs = Manifest::read_original(&**disk, directory, self.store.id(), onto, self.log.data_keys())?;
+        let files = ManifestFiles { disk: &**disk, store: directory, ..ManifestFiles::of(self.log) };
+        let theirs = files.read_original(onto)?;
         let mut manifest = Manifest::read(self.log, version)?;
         let epoch = Arc::new(Epoch::from_checkpoint(self.log, &manifest)?);
         let packs = theirs.packs_in(disk, directory, self.store.id(), self.log.shared_keys());
@@ -75,12 +76,12 @@ impl<'a> Rebaser<'a> {
             stored.insert(&epoch.index.read(), Pin { root: *root, ..tree });
         }
         let written = (!writer.is_empty()).then(|| writer.finish()).transpose()?;
-        let packs = packs.with(packs.numbers().chain(written.map(|_| number)).collect::<Vec<u32>>());
+        let packs = packs.with(packs.numbers().chain(written.map(|_| number)));
         (manifest.packs, manifest.last_pack) = (packs.sorted_numbers(), number);
         // This estimate triggers compaction if the database has shrunk, but not if it only grew.
         manifest.live_bytes = manifest.live_bytes.max(theirs.live_bytes).min(own_bytes);
         compact(&mut manifest, &packs, number + 1, dictionary, false, u64::MAX)?;
-        manifest.write(&**disk, directory, self.store.id(), self.log.data_keys())?;
+        files.write(&manifest)?;
         Ok(manifest.packs)
     }
 }

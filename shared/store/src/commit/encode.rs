@@ -108,13 +108,13 @@ impl<'a> EncodedTransaction<'a> {
         let large = alone && self.pages.len() > LARGE_TRANSACTION_PAGES && !store.is_replica();
         let prepared = if large { store.log().prepare(&self.draft())? } else { None };
         let branch = self.transaction.base().branch();
-        let base_losses =
+        let base_truncations =
             self.transaction.base().truncations().map(|truncations| (self.transaction.base().version(), truncations));
         Ok(AppendRequest {
             branch,
             is_control: false,
             prepared,
-            truncations: base_losses,
+            truncations: base_truncations,
             draft: Box::new(|index, tail| self.check(index, tail).map(|()| self.draft())),
         })
     }
@@ -165,7 +165,7 @@ impl<'a> EncodedTransaction<'a> {
 fn check_stored(epochs: &EpochSet, index: &Index, (branch, at): (BranchId, Version)) -> Result<(), StoreError> {
     epochs.known_branch(index, branch)?;
     let log = epochs.log();
-    let checkpoints = catalog::list(&**log.disk(), log.path())?;
+    let checkpoints = catalog::versions(log)?;
     let is_pruned = match checkpoints.first() {
         // This process has not switched to the remaining checkpoints, which pin only heads and
         // tags.

@@ -22,13 +22,13 @@ pub struct BranchState {
     /// The version of each merge commit, with the branch and version that it merged.
     pub(super) merges: Vec<(Version, BranchId, Version)>,
     /// The commits since the index's checkpoint that have replaced all pages by those of a source.
-    pub(super) fast_forwards: Vec<(Version, Source)>,
+    pub(super) fast_forwards: Vec<(Version, FastForward)>,
     pub(super) heads: Heads,
 }
 
 /// The pages that a fast-forward takes.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Source {
+pub(super) enum FastForward {
     Merged(BranchId, Version),
     /// The bulk tree of the index's checkpoint.
     Bulk(Root),
@@ -106,7 +106,7 @@ impl BranchState {
     }
 
     /// Returns the newest indexed fast-forward at or before `at`, with its source.
-    pub(super) fn fast_forward_at(&self, at: Version) -> Option<(Version, Source)> {
+    pub(super) fn fast_forward_at(&self, at: Version) -> Option<(Version, FastForward)> {
         self.fast_forwards.iter().rfind(|(version, ..)| *version <= at).copied()
     }
 

@@ -8,7 +8,7 @@ use maniac_chunk::Root;
 use smallvec::SmallVec;
 
 use super::Index;
-use super::branches::Source;
+use super::branches::FastForward;
 
 /// The source of the pages for which the index has no frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,8 +63,8 @@ impl Index {
         let step = |&(id, limit): &(BranchId, Version)| {
             let state = &self.branches[id];
             match state.fast_forward_at(limit) {
-                Some((_, Source::Merged(source, version))) => Some((source, version)),
-                Some((_, Source::Bulk(_))) => None,
+                Some((_, FastForward::Merged(source, version))) => Some((source, version)),
+                Some((_, FastForward::Bulk(_))) => None,
                 None => Some((state.parent?, limit.min(state.fork))),
             }
         };
@@ -114,8 +114,8 @@ impl Index {
     pub fn origin(&self, lineage: &Lineage) -> (usize, Origin) {
         for (n, (branch, limit)) in lineage.iter().enumerate() {
             match self.branches[*branch].fast_forward_at(*limit) {
-                Some((_, Source::Merged(..))) => continue,
-                Some((version, Source::Bulk(root))) => return (n + 1, Origin::Checkpoint(version, root)),
+                Some((_, FastForward::Merged(..))) => continue,
+                Some((version, FastForward::Bulk(root))) => return (n + 1, Origin::Checkpoint(version, root)),
                 None => (),
             }
             if *limit < self.start

@@ -32,7 +32,7 @@ use crate::manifests::manifest::{Manifest, Pin};
 use crate::retention::{Retention, Tag};
 use crate::size_limits::SizeLimits;
 use branch_table::BranchTable;
-use branches::Source;
+use branches::FastForward;
 use frames::Frames;
 
 pub use branches::{BranchState, Point};
@@ -121,12 +121,8 @@ impl Index {
 
     pub fn from_checkpoint(manifest: &Manifest) -> Index {
         Index {
-            start: manifest.version,
             has_checkpoint: true,
-            has_unknown: false,
             start_ms: manifest.time_ms,
-            entries: Vec::new(),
-            frames: Frames::default(),
             branches: BranchTable::new(
                 manifest.branches.iter().map(|(id, record)| (*id, BranchState::at_checkpoint(record))),
                 manifest.next_branch,
@@ -140,8 +136,29 @@ impl Index {
             live_bytes: manifest.live_bytes,
             last_pack: manifest.last_pack,
             bulk_root: manifest.bulk_root,
-            bytes: 0,
-            fast_forwards: 0,
+            ..Index::new(manifest.version, 0)
+        }
+    }
+
+    /// Begins the manifest of the last version. It has no trees, packs or position in the log yet.
+    pub fn manifest_without_pages(&self, compression: Compression) -> Manifest {
+        Manifest {
+            version: self.last(),
+            time_ms: self.last_time_ms(),
+            segment: Version(0),
+            offset: 0,
+            page_size: self.page_size,
+            branches: BTreeMap::new(),
+            next_branch: self.next_branch(),
+            pins: Vec::new(),
+            bulk_root: None,
+            tags: self.tags().cloned().collect(),
+            retention: self.retention,
+            size_limits: self.size_limits,
+            compression,
+            packs: Vec::new(),
+            live_bytes: self.live_bytes,
+            last_pack: self.last_pack,
         }
     }
 
@@ -439,12 +456,12 @@ impl Index {
             _ if !header.fast_forward => None,
             (Some(checkpoint), _) => {
                 let root = self.bulk_root.filter(|root| checkpoint == start && root.pages == header.page_count);
-                Some(Source::Bulk(root.ok_or("a bulk transaction does not match its checkpoint")?))
+                Some(FastForward::Bulk(root.ok_or("a bulk transaction does not match its checkpoint")?))
             }
             (None, None) => return Err("a fast-forward has no source".into()),
             // Another node may have dropped the source, whose pages a checkpoint then discards.
             (None, Some((source, _))) if self.branch(source).is_none() => return Ok(false),
-            (None, Some((source, version))) => Some(Source::Merged(source, version)),
+            (None, Some((source, version))) => Some(FastForward::Merged(source, version)),
         };
         self.fast_forwards += usize::from(header.fast_forward);
         let ordinal = u32::try_from(self.entries.len()).map_err(|_| "more than 2^32 entries")?;

@@ -5,19 +5,21 @@ use std::path::{Path, PathBuf};
 
 use maniac_base::Version;
 use maniac_disk::{Disk, read_whole, replace_whole};
+use maniac_log::Log;
 
 use crate::error::StoreError;
+use crate::files::remove_file;
 
 pub fn directory(store: &Path) -> PathBuf {
     store.join("catalog")
 }
 
 /// Returns the directory of the manifest copies, which protect against the loss of the catalog.
-pub fn copies(store: &Path) -> PathBuf {
+fn copies(store: &Path) -> PathBuf {
     store.join("chunks")
 }
 
-pub fn path_in(dir: &Path, version: Version) -> PathBuf {
+fn path_in(dir: &Path, version: Version) -> PathBuf {
     dir.join(format!("{:016x}.manifest", version.0))
 }
 
@@ -38,6 +40,11 @@ pub fn file_of(version: Version) -> PathBuf {
 pub fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
     let there = list_originals(disk, store)?;
     if there.is_empty() { list_copies(disk, store) } else { Ok(there) }
+}
+
+/// Returns [`list`] for an open store.
+pub fn versions(log: &Log) -> Result<Vec<Version>, StoreError> {
+    list(&**log.disk(), log.path())
 }
 
 /// Lists the versions in the catalog, in ascending order.
@@ -73,15 +80,8 @@ fn list_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<Version>, StoreError> {
 /// Removes a manifest and its copy, if they exist. The copy goes first, because after a crash the
 /// manifest would be restored from it, possibly without the later checkpoints that its log needs.
 pub fn remove(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), StoreError> {
-    for path in [copies(store), directory(store)].map(|dir| path_in(&dir, version)) {
-        match disk.remove(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(StoreError::io(&path, "remove")(error));
-            }
-            _ => (),
-        }
-    }
-    Ok(())
+    remove_file(disk, &path_of_copy(store, version))?;
+    remove_file(disk, &path_of(store, version))
 }
 
 /// Writes the copy of a manifest.

@@ -1,17 +1,17 @@
 //! The manifest: the immutable description of a checkpoint. See docs/format.md.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Kind, LittleEndian, StoreId, Unreadable, Version, verify_file, with_checksum};
 use maniac_chunk::{Compression, PackAddress, Packs, Root};
 use maniac_crypto::{DataKeys, fresh_salt};
 use maniac_disk::Disk;
-use maniac_log::Log;
+use maniac_log::{Log, LogError};
 
 use crate::error::StoreError;
-use crate::manifests::catalog::{bytes_of, copies, directory, path_in, put};
+use crate::manifests::catalog::{bytes_of, directory, put};
 use crate::manifests::{catalog, encrypted_manifest};
 use crate::retention::{RETENTION, Retention, Tag};
 use crate::size_limits::SizeLimits;
@@ -95,54 +95,33 @@ pub struct BranchRecord {
     pub root: Root,
 }
 
-impl Manifest {
-    /// Reads the manifest of a version, and falls back to its copy.
-    pub fn read(log: &Log, version: Version) -> Result<Manifest, StoreError> {
-        let (disk, store, id, keys) = (&**log.disk(), log.path(), log.id(), log.data_keys());
-        match Manifest::read_original(disk, store, id, version, keys) {
-            Err(error) if error.kind() != Kind::NewerFormat => Manifest::read_copy(disk, store, id, version, keys)
-                .inspect(|_| tracing::warn!(%version, %error, "using the copy of an unreadable manifest"))
-                .map_err(|_| error),
-            original => original,
-        }
+/// Reads and writes the manifests in a store's directory, or in a copy of it.
+pub struct ManifestFiles<'a> {
+    pub disk: &'a dyn Disk,
+    pub store: &'a Path,
+    pub id: StoreId,
+    /// `None` if the store is not encrypted.
+    pub keys: Option<&'a dyn DataKeys>,
+}
+
+impl ManifestFiles<'_> {
+    pub fn of(log: &Log) -> ManifestFiles<'_> {
+        ManifestFiles { disk: &**log.disk(), store: log.path(), id: log.id(), keys: log.data_keys() }
     }
 
-    /// Reads the manifests of all checkpoints, oldest first.
-    pub fn read_all(log: &Log) -> Result<Vec<Manifest>, StoreError> {
-        catalog::list(&**log.disk(), log.path())?.into_iter().map(|version| Manifest::read(log, version)).collect()
+    /// Reads a manifest from the catalog.
+    pub fn read_original(&self, version: Version) -> Result<Manifest, StoreError> {
+        self.read(&catalog::path_of(self.store, version), version)
     }
 
-    /// Reads a manifest from the catalog. `keys` is `None` if the store is not encrypted.
-    pub fn read_original(
-        disk: &dyn Disk,
-        store: &Path,
-        id: StoreId,
-        version: Version,
-        keys: Option<&dyn DataKeys>,
-    ) -> Result<Manifest, StoreError> {
-        Manifest::read_at(disk, store, path_in(&directory(store), version), id, version, keys)
+    pub fn read_copy(&self, version: Version) -> Result<Manifest, StoreError> {
+        self.read(&catalog::path_of_copy(self.store, version), version)
     }
 
-    pub fn read_copy(
-        disk: &dyn Disk,
-        store: &Path,
-        id: StoreId,
-        version: Version,
-        keys: Option<&dyn DataKeys>,
-    ) -> Result<Manifest, StoreError> {
-        Manifest::read_at(disk, store, path_in(&copies(store), version), id, version, keys)
-    }
-
-    fn read_at(
-        disk: &dyn Disk,
-        store: &Path,
-        path: PathBuf,
-        id: StoreId,
-        version: Version,
-        keys: Option<&dyn DataKeys>,
-    ) -> Result<Manifest, StoreError> {
-        let bytes = bytes_of(disk, &path)?;
-        let unreadable = StoreError::unreadable(&path);
+    fn read(&self, path: &Path, version: Version) -> Result<Manifest, StoreError> {
+        let ManifestFiles { disk, store, id, keys } = *self;
+        let bytes = bytes_of(disk, path)?;
+        let unreadable = LogError::unreadable(path);
         let manifest = match keys {
             None => Manifest::decode(&bytes, id).map_err(&unreadable)?,
             Some(keys) => {
@@ -153,35 +132,47 @@ impl Manifest {
             }
         };
         if manifest.version != version {
-            return Err(StoreError::corrupt(&path, 24, "its name and its header have different versions"));
+            return Err(StoreError::corrupt(path, 24, "its name and its header have different versions"));
         }
         Ok(manifest)
     }
 
-    /// Writes the manifest atomically and durably. Its packs must be durable already.
-    pub fn write(
-        &self,
-        disk: &dyn Disk,
-        store: &Path,
-        id: StoreId,
-        keys: Option<&dyn DataKeys>,
-    ) -> Result<(), StoreError> {
-        let bytes = match keys {
-            None => self.encode(id),
-            Some(keys) => {
-                let salts = encrypted_manifest::salts(disk, store, &self.packs)?;
-                let salt = fresh_salt(disk, &disk.now_ms().to_le_bytes())
-                    .map_err(StoreError::io(store, "generate random bytes"))?;
-                encrypted_manifest::encrypt(&self.encode(id), &salts, self.version, keys, salt)
-            }
-        };
+    /// Writes a manifest atomically and durably. Its packs must be durable already.
+    pub fn write(&self, manifest: &Manifest) -> Result<(), StoreError> {
+        let ManifestFiles { disk, store, id, keys } = *self;
+        let mut bytes = manifest.encode(id);
+        if let Some(keys) = keys {
+            let salts = encrypted_manifest::salts(disk, store, &manifest.packs)?;
+            let salt = fresh_salt(disk, &disk.now_ms().to_le_bytes());
+            let salt = salt.map_err(StoreError::io(store, "generate random bytes"))?;
+            bytes = encrypted_manifest::encrypt(&bytes, &salts, manifest.version, keys, salt);
+        }
         let dir = directory(store);
-        put(disk, &dir, self.version, &bytes)?;
+        put(disk, &dir, manifest.version, &bytes)?;
         disk.sync_directory(&dir).map_err(StoreError::io(&dir, "fsync"))
+    }
+}
+
+impl Manifest {
+    /// Reads the manifest of a version, and falls back to its copy.
+    pub fn read(log: &Log, version: Version) -> Result<Manifest, StoreError> {
+        let files = ManifestFiles::of(log);
+        match files.read_original(version) {
+            Err(error) if error.kind() != Kind::NewerFormat => files
+                .read_copy(version)
+                .inspect(|_| tracing::warn!(%version, %error, "using the copy of an unreadable manifest"))
+                .map_err(|_| error),
+            original => original,
+        }
+    }
+
+    /// Reads the manifests of all checkpoints, oldest first.
+    pub fn read_all(log: &Log) -> Result<Vec<Manifest>, StoreError> {
+        catalog::versions(log)?.into_iter().map(|version| Manifest::read(log, version)).collect()
     }
 
     pub(crate) fn packs(&self, log: &Log) -> Packs {
-        self.packs_in(log.disk(), log.path(), log.id(), log.shared_keys())
+        packs_of(log, self.page_size, self.packs.iter().copied())
     }
 
     pub(crate) fn packs_in(
@@ -315,10 +306,10 @@ impl Manifest {
                 next_branch.0.saturating_add(forgotten).checked_add(1).ok_or("a manifest has too many branches")?;
         }
         let (mut pins, mut tags) = (Vec::new(), Vec::new());
-        for _ in 0..u32_at(68) {
+        for _ in 0..bytes.u32_at(68) {
             pins.push(Pin::decode(take(PIN)?)?);
         }
-        for _ in 0..u32_at(72) {
+        for _ in 0..bytes.u32_at(72) {
             tags.push(Tag::decode(&mut take)?);
         }
         let packs = take(packs.saturating_mul(4))?.chunks_exact(4);
@@ -371,6 +362,12 @@ impl Manifest {
             && self.pins.iter().all(|pin| is_there(pin.branch, pin.at.max(pin.version)))
             && self.tags.iter().all(|tag| is_there(tag.branch, tag.version))
     }
+}
+
+/// Returns a set of the store's packs, without opening any.
+pub fn packs_of(log: &Log, page_size: u32, numbers: impl IntoIterator<Item = u32>) -> Packs {
+    Packs::new(log.disk().clone(), log.path().join("chunks"), log.id().0, page_size, numbers)
+        .with_keys(log.shared_keys())
 }
 
 impl Pin {

@@ -3,8 +3,9 @@
 use maniac_log::{Log, segment_path};
 
 use crate::error::StoreError;
+use crate::files::ensure_directory;
 use crate::manifests::catalog;
-use crate::manifests::manifest::Manifest;
+use crate::manifests::manifest::ManifestFiles;
 
 /// Restores missing manifests whose packs and log segment still exist, and returns their number.
 /// The caller must hold the checkpoint lock.
@@ -17,13 +18,9 @@ pub(crate) fn restore_catalog(log: &Log) -> Result<usize, StoreError> {
         return Ok(0);
     }
     let (dir, mut restored) = (catalog::directory(path), 0);
-    if let Err(error) = disk.create_directory(&dir)
-        && error.kind() != std::io::ErrorKind::AlreadyExists
-    {
-        return Err(StoreError::io(&dir, "create the directory")(error));
-    }
+    ensure_directory(disk, &dir)?;
     for version in lost {
-        let copy = Manifest::read_copy(disk, path, log.id(), version, log.data_keys());
+        let copy = ManifestFiles::of(log).read_copy(version);
         let Some(copy) = StoreError::readable(copy)? else { continue };
         let is_intact = disk.stat(&segment_path(path, copy.segment)).is_ok()
             && copy.packs.iter().all(|pack| disk.stat(&maniac_chunk::pack_path(&path.join("chunks"), *pack)).is_ok());
@@ -39,11 +36,11 @@ pub(crate) fn restore_catalog(log: &Log) -> Result<usize, StoreError> {
 
 /// Replaces each unreadable manifest or copy with its counterpart, and returns their number.
 pub(crate) fn repair_manifests(log: &Log) -> Result<usize, StoreError> {
-    let (disk, path, id, keys) = (&**log.disk(), log.path(), log.id(), log.data_keys());
+    let (disk, path, files) = (&**log.disk(), log.path(), ManifestFiles::of(log));
     let (copies, mut repaired) = (catalog::list_copies(disk, path)?, 0);
     for version in catalog::list(disk, path)? {
-        let original = StoreError::readable(Manifest::read_original(disk, path, id, version, keys))?;
-        let copy = StoreError::readable(Manifest::read_copy(disk, path, id, version, keys))?;
+        let original = StoreError::readable(files.read_original(version))?;
+        let copy = StoreError::readable(files.read_copy(version))?;
         match (original.is_some(), copy.is_some()) {
             (false, true) => catalog::restore(disk, path, version)?,
             (true, false) if copies.contains(&version) => catalog::copy(disk, path, version)?,

@@ -13,15 +13,16 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_chunk::{Packs, pack_path};
 use maniac_disk::{Disk, File, Open};
-use maniac_log::{HEADER, Log};
+use maniac_log::{HEADER, Log, LogError};
 use rustc_hash::FxHashSet;
 
 use crate::corruption_marker::CorruptionMarker;
 use crate::epoch::{open_packs, pack_directory};
 use crate::error::StoreError;
+use crate::files::ensure_directory;
 use crate::lock::with_checkpoint_lock;
 use crate::manifests::catalog;
-use crate::manifests::manifest::Manifest;
+use crate::manifests::manifest::{Manifest, ManifestFiles};
 use crate::store::Store;
 
 pub(super) const ARRIVING: &str = "arriving";
@@ -42,7 +43,7 @@ pub struct CheckpointImage {
 impl CheckpointImage {
     /// Opens the newest checkpoint of a store, if it has one.
     pub(crate) fn newest(log: &Log) -> Result<Option<CheckpointImage>, StoreError> {
-        catalog::list(&**log.disk(), log.path())?.last().map(|newest| Self::open(log, *newest)).transpose()
+        catalog::versions(log)?.last().map(|newest| Self::open(log, *newest)).transpose()
     }
 
     /// Opens the oldest checkpoint whose version is at least `min`, if there is one.
@@ -50,7 +51,7 @@ impl CheckpointImage {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn oldest(log: &Log, min: Version) -> Result<Option<CheckpointImage>, StoreError> {
-        let oldest = catalog::list(&**log.disk(), log.path())?.into_iter().find(|version| *version >= min);
+        let oldest = catalog::versions(log)?.into_iter().find(|version| *version >= min);
         oldest.map(|oldest| Self::open(log, oldest)).transpose()
     }
 
@@ -82,7 +83,7 @@ impl CheckpointImage {
         disk.sync_directory(&chunks).map_err(StoreError::io(&chunks, "fsync"))?;
         let segment = self.manifest.version.next();
         let manifest = Manifest { segment, offset: HEADER, ..self.manifest.clone() };
-        manifest.write(&**disk, &arriving, log.id(), log.data_keys())?;
+        ManifestFiles { store: &arriving, ..ManifestFiles::of(log) }.write(&manifest)?;
         disk.sync_directory(&arriving).map_err(StoreError::io(&arriving, "fsync"))?;
         let arrived = log.path().join(ARRIVED);
         disk.rename(&arriving, &arrived).map_err(StoreError::io(&arrived, "put in place"))?;
@@ -192,7 +193,7 @@ impl IncomingCheckpoint {
     /// `Log` if the manifest is invalid or a pack is corrupt.
     pub fn finish(self) -> Result<CheckpointImage, StoreError> {
         let log = self.store.log();
-        let manifest = Manifest::decode(&self.manifest, log.id()).map_err(StoreError::unreadable(&self.directory))?;
+        let manifest = Manifest::decode(&self.manifest, log.id()).map_err(LogError::unreadable(&self.directory))?;
         let packs = manifest.packs_in(log.disk(), &self.directory, log.id(), log.shared_keys());
         // Open the packs before their files are removed.
         packs.numbers().try_for_each(|number| packs.pack(number).map(drop))?;
@@ -215,7 +216,7 @@ pub(crate) fn finish_interrupted_install(log: &Arc<Log>) -> Result<(), StoreErro
 pub(crate) fn publish_checkpoint(log: &Log) -> Result<(), StoreError> {
     if log.is_replica()
         && log.is_writable()
-        && let Some(newest) = catalog::list(&**log.disk(), log.path())?.last()
+        && let Some(newest) = catalog::versions(log)?.last()
     {
         log.replica().publish_committed(*newest);
     }
@@ -230,12 +231,8 @@ pub(super) fn finish_install(log: &Arc<Log>) -> Result<(), StoreError> {
         return Ok(());
     }
     let (catalog, chunks) = (catalog::directory(log.path()), pack_directory(log));
-    for dir in [&catalog, &chunks] {
-        match disk.create_directory(dir) {
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => (),
-            made => made.map_err(StoreError::io(dir, "create the directory"))?,
-        }
-    }
+    ensure_directory(disk, &catalog)?;
+    ensure_directory(disk, &chunks)?;
     if let Some(version) = catalog::list(disk, &arrived)?.first().copied() {
         // Remove the old manifests first, because the new packs may reuse their pack numbers.
         for older in catalog::list(disk, log.path())?.into_iter().filter(|older| *older != version) {

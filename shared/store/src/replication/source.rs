@@ -13,7 +13,7 @@ use crate::epoch::pack_directory;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::manifests::catalog;
-use crate::manifests::manifest::Manifest;
+use crate::manifests::manifest::{Manifest, ManifestFiles};
 use crate::replication::install::CheckpointImage;
 use crate::store::Store;
 
@@ -193,7 +193,7 @@ impl<'a> ReplicationSource<'a> {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn newest_checkpoint(&self, before: LogPosition) -> Result<Option<CheckpointFiles>, StoreError> {
-        self.first_checkpoint(before, catalog::list(&**self.log.disk(), self.log.path())?.into_iter().rev())
+        self.first_checkpoint(before, catalog::versions(self.log)?.into_iter().rev())
     }
 
     /// Returns the oldest checkpoint at or before a position whose following log still exists.
@@ -201,7 +201,7 @@ impl<'a> ReplicationSource<'a> {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn oldest_checkpoint(&self, before: LogPosition) -> Result<Option<CheckpointFiles>, StoreError> {
-        self.first_checkpoint(before, catalog::list(&**self.log.disk(), self.log.path())?.into_iter())
+        self.first_checkpoint(before, catalog::versions(self.log)?.into_iter())
     }
 
     /// Like [`ReplicationSource::newest_checkpoint`], but skips no readable checkpoint with a bulk
@@ -210,9 +210,7 @@ impl<'a> ReplicationSource<'a> {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn next_checkpoint(&self, after: Version, before: LogPosition) -> Result<Option<CheckpointFiles>, StoreError> {
-        for version in
-            catalog::list(&**self.log.disk(), self.log.path())?.into_iter().filter(|version| *version > after)
-        {
+        for version in catalog::versions(self.log)?.into_iter().filter(|version| *version > after) {
             let files = StoreError::readable(self.first_checkpoint(before, [version].into_iter()))?.flatten();
             if files.as_ref().is_some_and(|files| files.has_bulk_tree) {
                 return Ok(files);
@@ -250,7 +248,7 @@ impl<'a> ReplicationSource<'a> {
     /// `Log` if a file cannot be read.
     pub fn retention_base(&self, checkpoints: &[(Version, i64)]) -> Result<Option<usize>, StoreError> {
         // Local pruning accounts for references to old versions, so never go beyond it.
-        let Some(oldest) = catalog::list(&**self.log.disk(), self.log.path())?.first().copied() else {
+        let Some(oldest) = catalog::versions(self.log)?.first().copied() else {
             return Ok(None);
         };
         let retention = self.epochs.retention()?;
@@ -285,7 +283,7 @@ impl<'a> ReplicationSource<'a> {
         should_continue: &dyn Fn() -> bool,
     ) -> Result<bool, StoreError> {
         let log = self.log;
-        let manifest = Manifest::read_original(&**log.disk(), log.path(), log.id(), version, log.data_keys())?;
+        let manifest = ManifestFiles::of(log).read_original(version)?;
         // A repack may have replaced the manifest.
         let new = Vec::from_iter(new.iter().copied().filter(|number| manifest.packs.contains(number)));
         Ok(manifest.packs(log).check_new(manifest.roots(), &new, should_continue)?)

@@ -11,6 +11,7 @@ use maniac_disk::{Disk, Open, replace_whole};
 use maniac_log::{Log, segment_path};
 
 use crate::error::StoreError;
+use crate::files::remove_file;
 use crate::reserve::with_reserve;
 
 const REMOTE: &str = "REMOTE";
@@ -171,7 +172,7 @@ impl<'a> UploadState<'a> {
         // A node that starts and sets the same bucket again must not reset the others' progress.
         if adopted.is_none() || self.remote()?.as_ref() != remote {
             let UploadProgress { orphans_ms, corruption, verified_ms, .. } = self.progress()?;
-            remove(disk, &self.log.path().join(SHIPPED))?;
+            remove_file(disk, &self.log.path().join(SHIPPED))?;
             let kept = UploadProgress { orphans_ms, corruption, verified_ms, ..UploadProgress::default() };
             if kept != UploadProgress::default()
                 && last.as_ref().is_some_and(|last| remote.is_none_or(|remote| remote.url == last.url))
@@ -196,7 +197,7 @@ impl<'a> UploadState<'a> {
             };
             with_reserve(self.log, || write(disk, &path, true, &lines))?;
         } else {
-            remove(disk, &path)?;
+            remove_file(disk, &path)?;
         }
         disk.sync_directory(self.log.path()).map_err(StoreError::io(self.log.path(), "fsync"))
     }
@@ -367,11 +368,4 @@ fn write(
         if durable { file.sync_all() } else { Ok(()) }
     });
     written.map_err(StoreError::io(path, "write"))
-}
-
-fn remove(disk: &dyn Disk, path: &Path) -> Result<(), StoreError> {
-    match disk.remove(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(StoreError::io(path, "remove")(error)),
-        _ => Ok(()),
-    }
 }

@@ -267,21 +267,18 @@ impl Snapshot {
             };
             return match differing {
                 // An open snapshot stays usable after its version has been pruned.
-                Err(StoreError::HistoryPruned { .. }) => self.all_written(newer),
+                Err(StoreError::HistoryPruned { .. }) => {
+                    self.with_unindexed([self.touched(), newer.touched()].concat(), newer)
+                }
                 differing => differing,
             };
         }
-        let mut pages = self.epoch.index.read().differing(&self.page_lineage, &newer.page_lineage);
-        let overlay = [&self.overlay, &newer.overlay].into_iter().flatten();
-        pages.extend(overlay.flat_map(|overlay| overlay.pages()));
-        pages.extend(self.differing_origins(newer)?);
-        Ok(self.in_order(pages, newer))
+        let pages = self.epoch.index.read().differing(&self.page_lineage, &newer.page_lineage);
+        self.with_unindexed(pages, newer)
     }
 
-    /// Returns the pages that either snapshot reads from the log, or whose checkpoints differ.
-    fn all_written(&self, newer: &Snapshot) -> Result<Vec<PageNo>, StoreError> {
-        let mut pages = self.touched();
-        pages.extend(newer.touched());
+    /// Adds the pages that either snapshot reads from the tail, or whose checkpoints differ.
+    fn with_unindexed(&self, mut pages: Vec<PageNo>, newer: &Snapshot) -> Result<Vec<PageNo>, StoreError> {
         let overlay = [&self.overlay, &newer.overlay].into_iter().flatten();
         pages.extend(overlay.flat_map(|overlay| overlay.pages()));
         pages.extend(self.differing_origins(newer)?);

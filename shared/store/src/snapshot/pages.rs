@@ -114,15 +114,17 @@ impl Snapshot {
         index.find(&self.page_lineage[..self.depth], no)
     }
 
+    /// Finds the newest frame of a page. It releases the index lock, which `load_page` takes again.
+    fn locate(&self, no: PageNo) -> Option<(FrameId, Location)> {
+        let index = self.epoch.index.read();
+        self.frame(&index, no).map(|frame| (frame, index.location(frame)))
+    }
+
     /// Reads a full page, decrypting or decompressing directly into `out` where possible.
     fn read_whole(&self, no: PageNo, out: &mut [u8]) -> Result<(), PageError> {
         if self.overlay.is_none() && self.draft.is_none() && no.0 != 0 && no.0 <= self.page_count {
-            let found = {
-                let index = self.epoch.index.read();
-                self.frame(&index, no).map(|frame| index.location(frame))
-            };
-            match (found, &self.origin) {
-                (Some(newest), _) if newest.stored.is_image() => {
+            match (self.locate(no), &self.origin) {
+                (Some((_, newest)), _) if newest.stored.is_image() => {
                     let segment = self.epoch.log_reader.segment(newest.segment);
                     let read = segment.read_image(newest.entry, &newest.frame(no), out);
                     return read.map_err(|error| self.page_error(no, &error.into()));
@@ -148,12 +150,7 @@ impl Snapshot {
         if let Some(page) = self.overlay_page(no)? {
             return Ok(page);
         }
-        // Release the index lock before `load_page`, which takes it again.
-        let found = {
-            let index = self.epoch.index.read();
-            self.frame(&index, no).map(|frame| (frame, index.location(frame)))
-        };
-        self.load_page(no, found)
+        self.load_page(no, self.locate(no))
     }
 
     /// Returns a page, and whether its next version may be stored as a difference. The branch may
@@ -193,13 +190,7 @@ impl Snapshot {
         let differences: Vec<Location> = pieces().take_while(|piece| !piece.stored.is_image()).collect();
         let mut image = match pieces().nth(differences.len()) {
             Some(image) => self.stored(&overlay.epoch, no, &image)?.into_owned(),
-            None => {
-                let found = {
-                    let index = self.epoch.index.read();
-                    self.frame(&index, no).map(|frame| (frame, index.location(frame)))
-                };
-                self.load_page(no, found)?.into_vec(self.page_size)
-            }
+            None => self.load_page(no, self.locate(no))?.into_vec(self.page_size),
         };
         self.apply(&overlay.epoch, no, &differences, &mut image)?;
         let image: Arc<[u8]> = image.into();
