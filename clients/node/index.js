@@ -45,7 +45,7 @@ function connect(Database, name, { branch, at, keyfile, analytics, ...options } 
   }
   const follow = fs.statSync(name, { throwIfNoEntry: false })?.isFile() ? path.resolve(name) : null
   if (follow) {
-    const { store } = loaders.get(Database).prepare('SELECT maniac_store_of(?) AS store').get(follow)
+    const { store } = loaders.get(Database).prepare('SELECT _maniac_store_of(?) AS store').get(follow)
     if (!store) {
       throw new Error(`maniac: not found: ${name} has no store beside it: create one with \`maniac follow ${name}\``)
     }

@@ -232,10 +232,10 @@ def clients_share_their_rules():
         os.mkdir(directory)
     stores = {"app.db": "app.db.maniac", "link.db": "app.db.maniac", "lost.db": "lost.db.maniac"}
     for path in [*stores, "app.db.maniac", "plain.db", "missing.db", "folder"]:
-        ((store,),) = rows("app.db", f"SELECT maniac_store_of('{path}')")
+        ((store,),) = rows("app.db", f"SELECT _maniac_store_of('{path}')")
         assert (store and os.path.relpath(store)) == stores.get(path), path
         assert os.path.relpath(sqlite_maniac._store_of(path)) == stores.get(path, path), path
-    assert rows("app.db", "SELECT maniac_store_of('a', 'new'), maniac_store_of(x'ff', 'new')") == [("a.maniac", "x'FF2E6D616E696163'")]
+    assert rows("app.db", "SELECT _maniac_store_of('a', 'new'), _maniac_store_of(x'ff', 'new')") == [("a.maniac", "x'FF2E6D616E696163'")]
 
 
 run_case(globals())

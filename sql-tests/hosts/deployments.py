@@ -277,7 +277,7 @@ def a_store_goes_back_in_time():
     maniac("backup", "b.maniac", URL, "--replace")
     maniac("sql", "b.maniac", "INSERT INTO t VALUES ('new', 0); SELECT maniac_wait_remote(), maniac_gc_remote()")
     assert (restored(), *map(restored, aside("replaced"))) == ({"good", "new"}, {"good", "mistake"})
-    maniac("sql", "a.maniac", f"SELECT maniac_remote_aside('{URL}')")
+    maniac("sql", "a.maniac", f"SELECT _maniac_remote_upload_diverged('{URL}')")
     maniac("sql", "b.maniac", "SELECT maniac_retain('0 seconds'), maniac_gc_remote()")
     assert not aside("replaced") and [restored(url) for url in aside()] == [{"good", "mistake"}]
 

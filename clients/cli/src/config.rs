@@ -113,10 +113,10 @@ impl Config {
         let session = Session::without_store(context)?;
         for service in self.database.iter().filter(|service| service.remote.is_some()) {
             let options = options_text(service.remote_options.as_ref());
-            session.value("SELECT maniac_remote_check(?, ?)", (&service.remote, options))?;
+            session.value("SELECT _maniac_remote_check(?, ?)", (&service.remote, options))?;
         }
         for node in self.database.iter().filter_map(|service| options_text(service.cluster.as_ref())) {
-            session.value("SELECT maniac_cluster_check(?)", [node])?;
+            session.value("SELECT _maniac_cluster_check(?)", [node])?;
         }
         Ok(())
     }

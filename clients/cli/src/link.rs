@@ -28,7 +28,7 @@ pub static PARENT: OnceLock<Arc<Link>> = OnceLock::new();
 pub enum ToParent {
     /// Returns the worker's assignment.
     Assignment,
-    /// Returns the result of `maniac_remote_lease`.
+    /// Returns the result of `_maniac_remote_lease`.
     Lease { url: String, options: Option<String>, store: PathBuf, action: String },
     /// Asks for the application's start, and returns after it.
     Prepared { is_offline: bool },

@@ -18,7 +18,7 @@ use crate::stop::Stop;
 /// The interval at which an instance that waits reads the lease.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The result of `maniac_remote_lease`.
+/// The result of `_maniac_remote_lease`.
 #[derive(Deserialize, PartialEq, Serialize)]
 #[serde(tag = "state", rename_all = "lowercase")]
 pub enum Lease {
@@ -29,7 +29,7 @@ pub enum Lease {
     Taken { by: String, timeout_ms: u64 },
 }
 
-/// The result of `maniac_remote_compare`.
+/// The result of `_maniac_remote_compare`.
 #[derive(Clone, Copy, Deserialize, PartialEq)]
 #[serde(rename_all = "lowercase")]
 pub enum Comparison {
@@ -40,7 +40,7 @@ pub enum Comparison {
     Unrelated,
 }
 
-/// The result of `maniac_remote_aside`.
+/// The result of `_maniac_remote_upload_diverged`.
 #[derive(Deserialize)]
 pub struct Aside {
     pub url: String,
@@ -81,7 +81,7 @@ impl Ownership {
             let (url, options, store) = (self.url.clone(), self.options.clone(), self.store.clone());
             return parent.call(ToParent::Lease { url, options, store, action: action.into() }, Duration::MAX);
         }
-        parse(session.json("SELECT maniac_remote_lease(?, ?, ?, ?)", parameters)?)
+        parse(session.json("SELECT _maniac_remote_lease(?, ?, ?, ?)", parameters)?)
     }
 
     /// Returns true if the last renewal has found no other holder.
@@ -104,7 +104,7 @@ impl Ownership {
 
     /// Compares the store with the prefix. The owner first repairs a root or index that prevents that.
     pub fn compare(&self, session: &Session) -> Result<Comparison> {
-        let compare = || parse(session.value("SELECT maniac_remote_compare(?, ?)", (&self.url, &self.options))?);
+        let compare = || parse(session.value("SELECT _maniac_remote_compare(?, ?)", (&self.url, &self.options))?);
         match compare() {
             Err(failure) if failure.is(Kind::Corrupt) => self.verify(session).and_then(|()| compare()),
             comparison => comparison,
@@ -112,7 +112,7 @@ impl Ownership {
     }
 
     pub fn upload_aside(&self, session: &Session) -> Result<Aside> {
-        parse(session.json("SELECT maniac_remote_aside(?, ?)", (&self.url, &self.options))?)
+        parse(session.json("SELECT _maniac_remote_upload_diverged(?, ?)", (&self.url, &self.options))?)
     }
 
     /// Makes the store the prefix's writer, which fences the previous one.

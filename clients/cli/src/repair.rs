@@ -28,7 +28,7 @@ pub fn followed_file(session: &Session) -> Result<Option<String>> {
 pub fn open_file(context: &Context, session: &Session, store: &Path, args: &Repair) -> Result<Session> {
     // The checks need the file's current header, and the repair should be a version of its own.
     session.value("SELECT maniac_follow(?)", [followed_file(session)?.unwrap_or_default()])?;
-    let path = session.value("SELECT maniac_writable_file()", [])?;
+    let path = session.value("SELECT _maniac_writable_file()", [])?;
     let path = path.as_str().unwrap_or_default();
     if !args.assume_locks
         && let Some(risk) = lock_risk(session, path)?

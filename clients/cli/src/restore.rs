@@ -144,7 +144,7 @@ impl Source<'_> {
                 ..failure
             })?;
         let parameters = (&self.args.source, options_text(self.args.options.as_ref()));
-        Session::new(branch).value("SELECT maniac_remote_compare(?, ?)", parameters)
+        Session::new(branch).value("SELECT _maniac_remote_compare(?, ?)", parameters)
     }
 
     /// Downloads the newest version beside `store`, unless an earlier attempt has.

@@ -336,7 +336,7 @@ impl Takeover {
     /// Returns the row of `maniac histories` for the prefix itself, if that has a version.
     fn current_history(&self, session: &Session) -> Result<Option<Value>> {
         let Ownership { url, options, .. } = &self.ownership;
-        let histories = session.json("SELECT maniac_remote_histories(?, ?)", (url, options))?;
+        let histories = session.json("SELECT _maniac_remote_histories(?, ?)", (url, options))?;
         Ok(histories.get(0).filter(|history| history["kind"] == "current" && !history["version"].is_null()).cloned())
     }
 

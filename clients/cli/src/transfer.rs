@@ -86,6 +86,6 @@ fn upload(session: &Session, Backup { destination: url, options, replace, .. }: 
 pub fn histories(context: &Context, args: &Histories) -> Result {
     let columns =
         ["kind", "version", "committed_at", "key_id", "url"].map(|name| format!("value ->> '{name}' AS {name}"));
-    let sql = format!("SELECT {} FROM json_each(maniac_remote_histories(?, ?))", columns.join(", "));
+    let sql = format!("SELECT {} FROM json_each(_maniac_remote_histories(?, ?))", columns.join(", "));
     Session::without_store(context)?.print(context.output, &sql, (&args.url, options_text(args.options.as_ref())))
 }

@@ -101,7 +101,7 @@ def _opening() -> Iterator[None]:
 def _store_of(path: StrPath) -> str:
     """Returns the store beside a followed file, or else the path itself.
 
-    This repeats `maniac_store_of`, because `uri` must not load the extension: only one copy of
+    This repeats `_maniac_store_of`, because `uri` must not load the extension: only one copy of
     SQLite in a process can have it, and the caller may use apsw's.
     """
     beside = os.path.realpath(path) + ".maniac"

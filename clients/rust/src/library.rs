@@ -96,7 +96,7 @@ fn connect_with_extension() -> Result<Connection> {
 /// # Errors
 /// As for [`load`].
 pub fn store_of(file: &Path) -> Result<Option<PathBuf>> {
-    query_path("SELECT CAST(maniac_store_of(?) AS BLOB)", file)
+    query_path("SELECT CAST(_maniac_store_of(?) AS BLOB)", file)
 }
 
 /// Returns the directory in which a plain file's store is by default, whether or not it exists.
@@ -104,7 +104,7 @@ pub fn store_of(file: &Path) -> Result<Option<PathBuf>> {
 /// # Errors
 /// As for [`load`].
 pub fn default_store(file: &Path) -> Result<PathBuf> {
-    query_path("SELECT CAST(maniac_store_of(?, 'new') AS BLOB)", file).map(Option::unwrap_or_default)
+    query_path("SELECT CAST(_maniac_store_of(?, 'new') AS BLOB)", file).map(Option::unwrap_or_default)
 }
 
 fn query_path(sql: &str, file: &Path) -> Result<Option<PathBuf>> {

@@ -104,7 +104,7 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     register_filter(session, &KEY_FILTER)
 }
 
-/// Describes the public functions. The names of internal ones begin with an underscore.
+/// Describes the functions for `maniac_functions`.
 fn describe_all() -> Vec<FunctionInfo> {
     let tables = TABLES.iter().map(|table| FunctionInfo {
         columns: table.columns.iter().map(|(name, _)| *name).collect(),
@@ -117,7 +117,7 @@ fn describe_all() -> Vec<FunctionInfo> {
     let vector =
         scalar("maniac_vector", "Reads a blob of little-endian 32-bit floats as a `FLOAT[]`.", vec!["blob".into()]);
     let scalars = [scalar(VERSION.name, VERSION.description, Vec::new()), vector].into_iter().chain(lookups);
-    tables.chain(scans).chain(queries).chain(scalars).filter(|function| !function.name.starts_with('_')).collect()
+    tables.chain(scans).chain(queries).chain(scalars).collect()
 }
 
 fn describe_table(name: &'static str, description: &'static str, parameters: &[Parameter]) -> FunctionInfo {

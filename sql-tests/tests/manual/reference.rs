@@ -79,7 +79,7 @@ fn smoke_the_reference_is_up_to_date() {
 }
 
 #[test]
-fn smoke_every_registered_function_is_listed() {
+fn smoke_exactly_the_public_functions_are_listed() {
     let directory = tempfile::tempdir().unwrap();
     let catalogs = [
         "SELECT name FROM pragma_function_list UNION SELECT name FROM pragma_module_list",

@@ -104,7 +104,7 @@ fn a_replaced_history_expires_with_the_retention() {
         later(&mut second, hours);
         second.text(COMMIT);
         assert_eq!(
-            second.text(&format!("SELECT json_array_length(maniac_remote_histories('{}'))", bucket.url)),
+            second.text(&format!("SELECT json_array_length(_maniac_remote_histories('{}'))", bucket.url)),
             histories
         );
     }

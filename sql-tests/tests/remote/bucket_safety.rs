@@ -146,10 +146,10 @@ fn a_single_writer_needs_no_conditions_and_notices_another_one() {
     let (url, options) = (&bucket.url, r#"'{"single_writer": true}'"#);
     let connect = format!("SELECT maniac_remote('{url}', {options})");
     let commit = |rows| format!("{}; SELECT maniac_wait_remote()", insert(rows));
-    let is_last = format!("SELECT maniac_remote_last_writer('{url}', 'first')");
+    let is_last = format!("SELECT _maniac_remote_last_writer('{url}', 'first')");
     let mut first = bucket.open("first", "");
     first.refuses(&format!("SELECT maniac_remote_probe('{url}')"), "single_writer");
-    first.refuses(&format!("SELECT maniac_remote_lease('{url}', 'first', 'request', {options})"), "a handover");
+    first.refuses(&format!("SELECT _maniac_remote_lease('{url}', 'first', 'request', {options})"), "a handover");
     first.text(&format!("CREATE TABLE t(x); {connect}; {}", commit(1)));
     assert_eq!(first.text(&is_last), "1");
     bucket.restore("second", "").text(&format!("{connect}; {}", commit(2)));

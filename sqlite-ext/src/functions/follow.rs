@@ -1,4 +1,4 @@
-//! Implements `maniac_follow` and `maniac_store_of`, the functions for plain SQLite files.
+//! Implements `maniac_follow` and `_maniac_store_of`, the functions for plain SQLite files.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,7 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub fn store_of(context: &Context<'_>) -> Result<Value> {
     let is_new = context.len() > 1;
     let file = context.get_raw(0).as_bytes().ok().filter(|_| !is_new || context.get_raw(1) == ValueRef::Text(b"new"));
-    let file = path_from_bytes(file.ok_or_else(|| invalid_call("maniac_store_of takes a path, and optionally 'new'"))?);
+    let file =
+        path_from_bytes(file.ok_or_else(|| invalid_call("_maniac_store_of takes a path, and optionally 'new'"))?);
     let store = Some(maniac_follow::default_store(file)).filter(|store| is_new || !file.is_dir() && store.is_dir());
     Ok(store.map_or(Value::Null, |store| {
         store.into_os_string().into_string().map_or_else(|path| path.into_encoded_bytes().into(), Value::Text)

@@ -33,7 +33,7 @@ pub fn connect(context: &Context<'_>) -> Result<Option<String>> {
 pub fn lease(context: &Context<'_>) -> Result<String> {
     let (url, store, action): (String, String, String) = (context.get(0)?, context.get(1)?, context.get(2)?);
     let store =
-        std::path::absolute(store).map_err(|_| invalid_call("maniac_remote_lease needs the path of a store"))?;
+        std::path::absolute(store).map_err(|_| invalid_call("_maniac_remote_lease needs the path of a store"))?;
     match action.as_str() {
         "acquire" | "request" => {
             let lease = Lease::open(&url, &optional(context, 3)?.unwrap_or_default(), &store).map_err(sql)?;

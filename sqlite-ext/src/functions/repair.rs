@@ -1,4 +1,4 @@
-//! Implements `maniac_repair` and `maniac_writable_file`.
+//! Implements `maniac_repair` and `_maniac_writable_file`.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

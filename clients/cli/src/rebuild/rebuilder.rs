@@ -215,7 +215,7 @@ impl Rebuilder {
 
     fn is_prefix_empty(&self) -> Result<bool> {
         let parameters = (&self.restore.source, options_text(self.restore.options.as_ref()));
-        let histories = self.session()?.json("SELECT maniac_remote_histories(?, ?)", parameters)?;
+        let histories = self.session()?.json("SELECT _maniac_remote_histories(?, ?)", parameters)?;
         Ok(histories[0]["kind"] != "current" || histories[0]["version"].is_null())
     }
 
@@ -223,7 +223,7 @@ impl Rebuilder {
     fn is_last_writer(&self) -> Result<bool> {
         for store in [self.store().to_owned()].into_iter().chain(self.kept_names().take_while(|name| name.exists())) {
             let parameters = (&self.restore.source, utf8(&store)?, options_text(self.restore.options.as_ref()));
-            if self.session()?.value("SELECT maniac_remote_last_writer(?, ?, ?)", parameters)? == 1 {
+            if self.session()?.value("SELECT _maniac_remote_last_writer(?, ?, ?)", parameters)? == 1 {
                 return Ok(true);
             }
         }

@@ -21,7 +21,7 @@ impl Leases {
         Leases { context: Context { keyfile: None, ..*context }, all: Mutex::default(), loss: OnceLock::new() }
     }
 
-    /// Performs an action of `maniac_remote_lease` for a worker.
+    /// Performs an action of `_maniac_remote_lease` for a worker.
     pub fn perform(&self, url: String, options: Option<String>, store: PathBuf, action: &str) -> Result<Lease> {
         let mut all = self.all();
         signals::check()?;

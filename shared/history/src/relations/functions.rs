@@ -30,8 +30,10 @@ pub struct FunctionInfo {
     pub columns: Vec<&'static str>,
 }
 
-/// Returns the rows of `maniac_functions`, sorted by name.
+/// Returns the rows of `maniac_functions`, sorted by name. Internal functions, whose names begin
+/// with an underscore, are omitted.
 pub fn functions(mut functions: Vec<FunctionInfo>) -> Rows {
+    functions.retain(|function| !function.name.starts_with('_'));
     functions.sort_by_key(|function| (function.name, function.is_table));
     let null_if_empty = |text: String| Field::from((!text.is_empty()).then_some(text));
     Box::new(functions.into_iter().map(move |function| {
