@@ -61,11 +61,6 @@ impl VfsError {
     pub fn labelled(&self) -> String {
         self.kind.label(&self.message)
     }
-
-    /// Converts the error of a statement that the extension ran.
-    pub fn sql(error: rusqlite::Error) -> VfsError {
-        VfsError { code: ffi::SQLITE_ERROR, ..HostError::from(error).into() }
-    }
 }
 
 /// Runs a call that SQLite has made, and converts a panic to an error instead of aborting the host.
@@ -106,9 +101,10 @@ macro_rules! convert_with_kind {
 
 convert_with_kind!(FollowError, HistoryError, MergeError, MigrateError, SyncError);
 
+/// Converts the error of a statement that the extension ran.
 impl From<rusqlite::Error> for VfsError {
     fn from(error: rusqlite::Error) -> VfsError {
-        VfsError::sql(error)
+        VfsError { code: ffi::SQLITE_ERROR, ..HostError::from(error).into() }
     }
 }
 
@@ -153,22 +149,18 @@ pub fn warn(message: &str) {
     log(ffi::SQLITE_WARNING, &format!("maniac: {message}"));
 }
 
+/// Prints and logs a warning for which a function's result has no place.
+pub fn print_warning(message: &str) {
+    print(&format!("maniac: warning: {message}"));
+    warn(message);
+}
+
 /// Writes a message to SQLite's error log.
 pub fn log(code: c_int, message: &str) {
     if let Ok(text) = CString::new(message.replace('\0', " ")) {
         // SAFETY: both are C strings, and the format takes one.
         unsafe { ffi::sqlite3_log(code, c"%s".as_ptr(), text.as_ptr()) };
     }
-}
-
-/// Converts an error to the result of an SQL function.
-pub fn sql(error: impl Into<VfsError>) -> rusqlite::Error {
-    rusqlite::Error::UserFunctionError(error.into().labelled().into())
-}
-
-/// Returns the error of an SQL function that was called incorrectly.
-pub fn invalid_call(message: impl Display) -> rusqlite::Error {
-    sql(VfsError::input(message))
 }
 
 #[cfg(test)]

@@ -1,482 +1,247 @@
 //! Declares the scalar functions, for registration and for `maniac_functions`.
 
-use maniac_cluster::ChangeKind;
-use rusqlite::types::Value;
-
 use super::function::{Access, Function};
 use super::{
-    caller, cluster, drill, erase, follow, history, key, merge, migration, remote, repair, route, storage, sync,
+    cluster, drill, erase, follow, history, key, merge, migration, process, remote, repair, route, storage, sync,
+    transfer,
 };
-use crate::vfs;
 
-pub static FUNCTIONS: &[Function] = &[
-    Function {
-        name: "maniac_verify",
-        description: "Compares the store with its file and with a restored copy, and returns a JSON summary.",
-        parameters: &["[directory]"],
-        access: Access::Write,
-        call: |context| drill::verify(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_version",
-        description: "Returns the version of this extension.",
-        parameters: &[],
-        access: Access::Read,
-        call: |_| Ok(env!("CARGO_PKG_VERSION").to_owned().into()),
-    },
-    Function {
-        name: "maniac_last_error",
-        description: "Returns the message of this connection's last error, or NULL.",
-        parameters: &[],
-        access: Access::Read,
-        call: |context| caller::last_error(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_default_vfs",
-        description: "Makes this process open names that end in .maniac as stores.",
-        parameters: &[],
-        access: Access::WriteExternal,
-        call: |_| Ok(vfs::become_default()?.to_owned().into()),
-    },
-    Function {
-        name: "_maniac_store_of",
-        description: "Returns the store beside a plain file, or NULL. With 'new', the store need not exist.",
-        parameters: &["path", "[new]"],
-        access: Access::DirectOnly,
-        call: follow::store_of,
-    },
-    Function {
-        name: "maniac_head",
-        description: "Returns the version that this connection sees.",
-        parameters: &[],
-        access: Access::Read,
-        call: |context| history::head(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_wait_commit",
-        description: "Waits until the branch has a commit after a version, and returns its head.",
-        parameters: &["version", "[timeout]"],
-        access: Access::Read,
-        call: |context| history::wait_commit(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_route",
-        description: "Returns as JSON where a statement should run, why, and its cost in the store and in a mirror.",
-        parameters: &["sql", "[parameters]"],
-        access: Access::DirectOnly,
-        call: |context| route::explain(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_route_sql",
-        description: "Returns an equivalent statement that runs in the faster engine, or NULL if that is SQLite.",
-        parameters: &["sql"],
-        access: Access::DirectOnly,
-        call: |context| route::rewrite(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_branch",
-        description: "Returns the name of this connection's branch.",
-        parameters: &[],
-        access: Access::Read,
-        call: |context| history::branch(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_branch_create",
-        description: "Creates a branch, and returns the version at which it starts.",
-        parameters: &["name", "[parent]", "[at]"],
-        access: Access::Write,
-        call: |context| history::branch_create(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_branch_drop",
-        description: "Drops a branch, and returns its name.",
-        parameters: &["name"],
-        access: Access::Write,
-        call: |context| history::branch_drop(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_branch_rename",
-        description: "Renames a branch, and returns the new name.",
-        parameters: &["old_name", "new_name"],
-        access: Access::Write,
-        call: |context| history::branch_rename(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_tag",
-        description: "Tags a version so that it is retained, and returns that version.",
-        parameters: &["name", "[at]"],
-        access: Access::Write,
-        call: |context| history::tag(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_untag",
-        description: "Removes a tag, and returns its name.",
-        parameters: &["name"],
-        access: Access::Write,
-        call: |context| history::untag(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_changeset",
-        description: "Returns the net changes between two versions as a session changeset.",
-        parameters: &["from_version", "to_version"],
-        access: Access::Read,
-        call: |context| history::changeset(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_apply",
-        description: "Applies a session changeset, and returns the number of changed rows.",
-        parameters: &["changeset", "[on_conflict]"],
-        access: Access::Write,
-        call: |context| merge::apply(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_merge",
-        description: "Merges a branch into this one, and returns a JSON summary.",
-        parameters: &["source", "[on_conflict]", "[renames]"],
-        access: Access::Write,
-        call: |context| merge::merge(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_merge_rule",
-        description: "Declares how merges treat a column or a table. NULL removes its rules.",
-        parameters: &["target", "rule"],
-        access: Access::Write,
-        call: |context| merge::rule(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_revert",
-        description: "Undoes one transaction in a new version, and returns a JSON summary.",
-        parameters: &["version", "[on_conflict]"],
-        access: Access::Write,
-        call: |context| merge::revert(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_repair",
-        description: "Undoes versions in this branch or in a followed file, or merges a branch into that file.",
-        parameters: &["request"],
-        access: Access::WriteExternal,
-        call: |context| repair::repair(context).map(Value::from),
-    },
-    Function {
-        name: "_maniac_writable_file",
-        description: "Returns the path of the followed file, and fails if a stock SQLite must not open it.",
-        parameters: &[],
-        access: Access::DirectOnly,
-        call: |context| repair::writable_file(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_reset",
-        description: "Gives this branch the content of a branch, a tag or its own past, and returns the new version.",
-        parameters: &["at"],
-        access: Access::Write,
-        call: |context| merge::reset(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_migration_start",
-        description: "Runs a script on a branch, and replays later commits until the cutover is quick. Returns the state.",
-        parameters: &["name", "sql"],
-        access: Access::Write,
-        call: |context| migration::start(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_migration_cutover",
-        description: "Switches the source branch to the migrated database, and returns the version of the switch.",
-        parameters: &["name"],
-        access: Access::Write,
-        call: |context| migration::cutover(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_migration_rollback",
-        description: "Cancels a migration or undoes its cutover, and returns the source branch's version.",
-        parameters: &["name"],
-        access: Access::Write,
-        call: |context| migration::rollback(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_migration_drop",
-        description: "Forgets a migration, frees what a rollback would need, and returns its name.",
-        parameters: &["name"],
-        access: Access::Write,
-        call: |context| migration::drop(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_clone",
-        description: "Creates a store from an origin, and returns its version.",
-        parameters: &["url", "path", "[options]"],
-        access: Access::WriteExternal,
-        call: |context| sync::clone(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_pull",
-        description: "Merges the origin's new commits into main, and returns a JSON summary.",
-        parameters: &["[on_conflict]", "[renames]"],
-        access: Access::Write,
-        call: |context| sync::pull(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_push",
-        description: "Uploads main's changes to the origin, which a URL sets, and returns a JSON summary.",
-        parameters: &["[url]", "[options]"],
-        access: Access::Write,
-        call: |context| sync::push(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_sync",
-        description: "Pulls and pushes at an interval while this connection is open. NULL stops it.",
-        parameters: &["interval", "[on_conflict]"],
-        access: Access::Write,
-        call: |context| sync::background(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_import",
-        description: "Replaces this branch's content with an SQLite file, and returns the new version.",
-        parameters: &["path"],
-        access: Access::Write,
-        call: |context| storage::import(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_follow",
-        description: "Records a plain SQLite file's commits in main, and returns main's version. NULL stops it.",
-        parameters: &["path", "[replace]"],
-        access: Access::Write,
-        call: |context| follow::call(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_export",
-        description: "Writes this connection's snapshot to an SQLite file, and returns its size in bytes.",
-        parameters: &["path"],
-        access: Access::Copy,
-        call: |context| storage::export(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_backup",
-        description: "Copies the whole store, and returns the latest version in the copy.",
-        parameters: &["path"],
-        access: Access::Copy,
-        call: |context| storage::backup(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_checkpoint",
-        description: "Writes a checkpoint and compresses the log. Returns its version, or NULL if none was needed.",
-        parameters: &[],
-        access: Access::Write,
-        call: |context| storage::checkpoint(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_gc",
-        description: "Deletes obsolete files and lists them as JSON. With 'dry run', only lists them.",
-        parameters: &["[dry_run]"],
-        access: Access::Write,
-        call: |context| storage::gc(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_rebuild",
-        description: "Rebuilds corrupt checkpoint files, and returns their number.",
-        parameters: &[],
-        access: Access::Write,
-        call: |context| storage::rebuild(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_retain",
-        description: "Sets or returns how much history is kept: a duration or a number of versions, and its size limits.",
-        parameters: &["[retention]", "[max_size]", "[min_free]"],
-        access: Access::Setting,
-        call: |context| storage::retain(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_compress",
-        description: "Sets or returns the compression of checkpointed pages.",
-        parameters: &["[method]", "[level]"],
-        access: Access::Setting,
-        call: |context| storage::compress(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_key",
-        description: "Sets this process's encryption key, and returns its id. NULL clears the key.",
-        parameters: &["key"],
-        access: Access::DirectOnly,
-        call: |context| key::set(context.get_raw(0)).map(Value::from),
-    },
-    Function {
-        name: "maniac_rekey",
-        description: "Changes the store's encryption key, and returns the new key's id.",
-        parameters: &["key"],
-        access: Access::Write,
-        call: |context| storage::rekey(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_remote",
-        description: "Starts uploading the store to object storage. NULL stops it.",
-        parameters: &["url", "[options]", "[replace]"],
-        access: Access::Write,
-        call: |context| remote::connect(context).map(Value::from),
-    },
-    Function {
-        name: "_maniac_remote_upload_diverged",
-        description: "Uploads the store beside the history of a prefix, and returns a JSON summary.",
-        parameters: &["url", "[options]"],
-        access: Access::Write,
-        call: |context| remote::aside(context).map(Value::from),
-    },
-    Function {
-        name: "_maniac_remote_check",
-        description: "Checks the URL and the options of a bucket without a request, and returns the URL.",
-        parameters: &["url", "[options]"],
-        access: Access::DirectOnly,
-        call: |context| remote::check(context).map(Value::from),
-    },
-    Function {
-        name: "_maniac_remote_compare",
-        description: "Compares the store with a prefix: equal, ahead, behind, diverged or unrelated.",
-        parameters: &["url", "[options]"],
-        access: Access::DirectOnly,
-        call: |context| remote::compare(context).map(Value::from),
-    },
-    Function {
-        name: "_maniac_remote_histories",
-        description: "Lists the history of a prefix and those that are set aside, as JSON.",
-        parameters: &["url", "[options]"],
-        access: Access::DirectOnly,
-        call: |context| remote::histories(context).map(Value::from),
-    },
-    Function {
-        name: "_maniac_remote_last_writer",
-        description: "Returns 1 if a store's directory was the last writer of a prefix, without opening the store.",
-        parameters: &["url", "store", "[options]"],
-        access: Access::DirectOnly,
-        call: |context| remote::last_writer(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_remote_probe",
-        description: "Tests that a bucket supports uploads, and returns its warnings as JSON.",
-        parameters: &["url", "[options]"],
-        access: Access::WriteExternal,
-        call: |context| remote::probe(context).map(Value::from),
-    },
-    Function {
-        name: "_maniac_remote_lease",
-        description: "Acquires, requests or releases the lease of a prefix, and returns its state as JSON.",
-        parameters: &["url", "store", "action", "[options]"],
-        access: Access::WriteExternal,
-        call: |context| remote::lease(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_wait_remote",
-        description: "Waits until a version is uploaded, and returns the latest uploaded version.",
-        parameters: &["[version]", "[timeout]"],
-        access: Access::Read,
-        call: |context| remote::wait(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_remote_verify",
-        description: "Checks and repairs the uploaded objects, and returns a JSON summary.",
-        parameters: &["[quick]"],
-        access: Access::Write,
-        call: |context| remote::verify(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_restore",
-        description: "Restores a store from object storage, and returns its version.",
-        parameters: &["url", "path", "[at]", "[options]"],
-        access: Access::WriteExternal,
-        call: |context| remote::restore(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_fetch",
-        description: "Downloads the rest of a partly restored store, and returns the number of bytes.",
-        parameters: &[],
-        access: Access::Write,
-        call: |context| remote::fetch(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_erase",
-        description: "Erases the history before a version, also in the bucket, and lists what remains as JSON.",
-        parameters: &["before", "[dry_run]"],
-        access: Access::Write,
-        call: |context| erase::erase(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_gc_remote",
-        description: "Deletes obsolete objects and lists them as JSON. With 'dry run', only lists them.",
-        parameters: &["[dry_run]"],
-        access: Access::Write,
-        call: |context| remote::gc(context).map(Value::from),
-    },
-    Function {
-        name: "_maniac_cluster_check",
-        description: "Checks the settings and the TLS files of a node without starting it.",
-        parameters: &["options"],
-        access: Access::DirectOnly,
-        call: |context| cluster::check(context).map(|()| Value::Null),
-    },
-    Function {
-        name: "maniac_cluster_create",
-        description: "Creates a cluster with this store as its only node, and returns the node's id.",
-        parameters: &["options"],
-        access: Access::Write,
-        call: |context| cluster::create(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_cluster_start",
-        description: "Runs this store as a node of an existing cluster, and returns the node's id.",
-        parameters: &["options", "[uri]"],
-        access: Access::WriteExternal,
-        call: |context| cluster::start(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_cluster_stop",
-        description: "Stops this store's node, and returns whether there was one to stop.",
-        parameters: &["[restart]"],
-        access: Access::Write,
-        call: |context| cluster::stop(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_cluster_add",
-        description: "Adds a node to the cluster. With 'learner', the node does not vote.",
-        parameters: &["id", "address", "[learner]"],
-        access: Access::Write,
-        call: |context| cluster::add(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_cluster_remove",
-        description: "Removes a node from the cluster.",
-        parameters: &["id"],
-        access: Access::Write,
-        call: |context| cluster::change(context, ChangeKind::Remove).map(Value::from),
-    },
-    Function {
-        name: "maniac_cluster_promote",
-        description: "Promotes a learner to a voter.",
-        parameters: &["id"],
-        access: Access::Write,
-        call: |context| cluster::change(context, ChangeKind::Promote).map(Value::from),
-    },
-    Function {
-        name: "maniac_cluster_transfer_leader",
-        description: "Transfers the leadership to a node.",
-        parameters: &["id"],
-        access: Access::Write,
-        call: |context| cluster::change(context, ChangeKind::TransferLeader).map(Value::from),
-    },
-    Function {
-        name: "maniac_cluster_recover",
-        description: "Writes this node's whole log to a standalone store, and returns its latest version.",
-        parameters: &["path", "[uri]"],
-        access: Access::WriteExternal,
-        call: |context| cluster::recover(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_committed",
-        description: "Returns the version of an in-doubt commit, or NULL if it has not committed so far.",
-        parameters: &["commit_id"],
-        access: Access::DirectOnly,
-        call: |context| cluster::committed(context).map(Value::from),
-    },
-    Function {
-        name: "maniac_serve",
-        description: "Keeps a process that has started a node alive until it is interrupted.",
-        parameters: &[],
-        access: Access::Write,
-        call: |context| cluster::serve(context).map(Value::from),
-    },
-];
+/// Builds a [`Function`] from each description, SQL signature, [`Access`] and implementation.
+macro_rules! functions {
+    ($($(#[doc = $line:literal])+ $name:ident($($parameter:tt),*): $access:ident => $run:path;)*) => {
+        &[$(Function {
+            name: stringify!($name),
+            description: concat!($($line),+).trim_ascii_start(),
+            parameters: &[$(stringify!($parameter)),*],
+            access: Access::$access,
+            run: |call| $run(call).map(Into::into),
+        }),*]
+    };
+}
+
+pub static FUNCTIONS: &[Function] = functions! {
+    // The extension
+
+    /// Returns the version of this extension.
+    maniac_version(): Read => process::version;
+
+    /// Returns the message of this connection's last error, or NULL.
+    maniac_last_error(): Read => process::last_error;
+
+    /// Makes this process open names that end in .maniac as stores.
+    maniac_default_vfs(): WriteExternal => process::default_vfs;
+
+    // Versions, branches and tags
+
+    /// Returns the version that this connection sees.
+    maniac_head(): Read => history::head;
+
+    /// Waits until the branch has a commit after a version, and returns its head.
+    maniac_wait_commit(version, [timeout]): Read => history::wait_commit;
+
+    /// Returns the name of this connection's branch.
+    maniac_branch(): Read => history::branch;
+
+    /// Creates a branch, and returns the version at which it starts.
+    maniac_branch_create(name, [parent], [at]): Write => history::branch_create;
+
+    /// Drops a branch, and returns its name.
+    maniac_branch_drop(name): Write => history::branch_drop;
+
+    /// Renames a branch, and returns the new name.
+    maniac_branch_rename(old_name, new_name): Write => history::branch_rename;
+
+    /// Tags a version so that it is retained, and returns that version.
+    maniac_tag(name, [at]): Write => history::tag;
+
+    /// Removes a tag, and returns its name.
+    maniac_untag(name): Write => history::untag;
+
+    /// Returns the net changes between two versions as a session changeset.
+    maniac_changeset(from_version, to_version): Read => history::changeset;
+
+    // Merges
+
+    /// Applies a session changeset, and returns the number of changed rows.
+    maniac_apply(changeset, [on_conflict]): Write => merge::apply;
+
+    /// Merges a branch into this one, and returns a JSON summary.
+    maniac_merge(source, [on_conflict], [renames]): Write => merge::merge;
+
+    /// Declares how merges treat a column or a table. NULL removes its rules.
+    maniac_merge_rule(target, rule): Write => merge::rule;
+
+    /// Undoes one transaction in a new version, and returns a JSON summary.
+    maniac_revert(version, [on_conflict]): Write => merge::revert;
+
+    /// Undoes versions in this branch or in a followed file, or merges a branch into that file.
+    maniac_repair(request): WriteExternal => repair::repair;
+
+    /// Gives this branch the content of a branch, a tag or its own past, and returns the new
+    /// version.
+    maniac_reset(at): Write => merge::reset;
+
+    // Online migrations
+
+    /// Runs a script on a branch, and replays later commits until the cutover is quick. Returns the
+    /// state.
+    maniac_migration_start(name, sql): Write => migration::start;
+
+    /// Switches the source branch to the migrated database, and returns the version of the switch.
+    maniac_migration_cutover(name): Write => migration::cutover;
+
+    /// Cancels a migration or undoes its cutover, and returns the source branch's version.
+    maniac_migration_rollback(name): Write => migration::rollback;
+
+    /// Forgets a migration, frees what a rollback would need, and returns its name.
+    maniac_migration_drop(name): Write => migration::drop;
+
+    // Clones
+
+    /// Creates a store from an origin, and returns its version.
+    maniac_clone(url, path, [options]): WriteExternal => sync::clone;
+
+    /// Merges the origin's new commits into main, and returns a JSON summary.
+    maniac_pull([on_conflict], [renames]): Write => sync::pull;
+
+    /// Uploads main's changes to the origin, which a URL sets, and returns a JSON summary.
+    maniac_push([url], [options]): Write => sync::push;
+
+    /// Pulls and pushes at an interval while this connection is open. NULL stops it.
+    maniac_sync(interval, [on_conflict]): Write => sync::background;
+
+    // Query routing
+
+    /// Returns as JSON where a statement should run, why, and its cost in the store and in a
+    /// mirror.
+    maniac_route(sql, [parameters]): DirectOnly => route::explain;
+
+    /// Returns an equivalent statement that runs in the faster engine, or NULL if that is SQLite.
+    maniac_route_sql(sql): DirectOnly => route::rewrite;
+
+    // Copies and maintenance
+
+    /// Compares the store with its file and with a restored copy, and returns a JSON summary.
+    maniac_verify([directory]): Write => drill::verify;
+
+    /// Replaces this branch's content with an SQLite file, and returns the new version.
+    maniac_import(path): Write => transfer::import;
+
+    /// Records a plain SQLite file's commits in main, and returns main's version. NULL stops it.
+    maniac_follow(path, [replace]): Write => follow::follow;
+
+    /// Writes this connection's snapshot to an SQLite file, and returns its size in bytes.
+    maniac_export(path): Copy => transfer::export;
+
+    /// Copies the whole store, and returns the latest version in the copy.
+    maniac_backup(path): Copy => transfer::backup;
+
+    /// Writes a checkpoint and compresses the log. Returns its version, or NULL if none was needed.
+    maniac_checkpoint(): Write => storage::checkpoint;
+
+    /// Deletes obsolete files and lists them as JSON. With 'dry run', only lists them.
+    maniac_gc([dry_run]): Write => storage::gc;
+
+    /// Rebuilds corrupt checkpoint files, and returns their number.
+    maniac_rebuild(): Write => storage::rebuild;
+
+    /// Sets or returns how much history is kept: a duration or a number of versions, and its size
+    /// limits.
+    maniac_retain([retention], [max_size], [min_free]): Setting => storage::retain;
+
+    /// Sets or returns the compression of checkpointed pages.
+    maniac_compress([method], [level]): Setting => storage::compress;
+
+    /// Sets this process's encryption key, and returns its id. NULL clears the key.
+    maniac_key(key): DirectOnly => key::set;
+
+    /// Changes the store's encryption key, and returns the new key's id.
+    maniac_rekey(key): Write => key::rekey;
+
+    /// Erases the history before a version, also in the bucket, and lists what remains as JSON.
+    maniac_erase(before, [dry_run]): Write => erase::erase;
+
+    // Object storage
+
+    /// Starts uploading the store to object storage. NULL stops it.
+    maniac_remote(url, [options], [replace]): Write => remote::connect;
+
+    /// Tests that a bucket supports uploads, and returns its warnings as JSON.
+    maniac_remote_probe(url, [options]): WriteExternal => remote::probe;
+
+    /// Waits until a version is uploaded, and returns the latest uploaded version.
+    maniac_wait_remote([version], [timeout]): Read => remote::wait;
+
+    /// Checks and repairs the uploaded objects, and returns a JSON summary.
+    maniac_remote_verify([quick]): Write => remote::verify;
+
+    /// Restores a store from object storage, and returns its version.
+    maniac_restore(url, path, [at], [options]): WriteExternal => remote::restore;
+
+    /// Downloads the rest of a partly restored store, and returns the number of bytes.
+    maniac_fetch(): Write => remote::fetch;
+
+    /// Deletes obsolete objects and lists them as JSON. With 'dry run', only lists them.
+    maniac_gc_remote([dry_run]): Write => remote::gc;
+
+    // Clusters
+
+    /// Creates a cluster with this store as its only node, and returns the node's id.
+    maniac_cluster_create(options): Write => cluster::create;
+
+    /// Runs this store as a node of an existing cluster, and returns the node's id.
+    maniac_cluster_start(options, [uri]): WriteExternal => cluster::start;
+
+    /// Stops this store's node, and returns whether there was one to stop.
+    maniac_cluster_stop([restart]): Write => cluster::stop;
+
+    /// Adds a node to the cluster. With 'learner', the node does not vote.
+    maniac_cluster_add(id, address, [learner]): Write => cluster::add;
+
+    /// Removes a node from the cluster.
+    maniac_cluster_remove(id): Write => cluster::remove;
+
+    /// Promotes a learner to a voter.
+    maniac_cluster_promote(id): Write => cluster::promote;
+
+    /// Transfers the leadership to a node.
+    maniac_cluster_transfer_leader(id): Write => cluster::transfer_leader;
+
+    /// Writes this node's whole log to a standalone store, and returns its latest version.
+    maniac_cluster_recover(path, [uri]): WriteExternal => cluster::recover;
+
+    /// Returns the version of an in-doubt commit, or NULL if it has not committed so far.
+    maniac_committed(commit_id): DirectOnly => cluster::committed;
+
+    /// Keeps a process that has started a node alive until it is interrupted.
+    maniac_serve(): Write => cluster::serve;
+
+    // Internal functions, which serve the command and the language packages
+
+    /// Returns the store beside a plain file, or NULL. With 'new', the store need not exist.
+    _maniac_store_of(path, [new]): DirectOnly => follow::store_of;
+
+    /// Returns the path of the followed file, and fails if a stock SQLite must not open it.
+    _maniac_writable_file(): DirectOnly => repair::writable_file;
+
+    /// Uploads the store as a diverged history of a prefix, and returns a JSON summary.
+    _maniac_remote_upload_diverged(url, [options]): Write => remote::upload_diverged;
+
+    /// Checks the URL and the options of a bucket without a request, and returns the URL.
+    _maniac_remote_check(url, [options]): DirectOnly => remote::check;
+
+    /// Compares the store with a prefix: equal, ahead, behind, diverged or unrelated.
+    _maniac_remote_compare(url, [options]): DirectOnly => remote::compare;
+
+    /// Lists the history of a prefix and its diverged histories, as JSON.
+    _maniac_remote_histories(url, [options]): DirectOnly => remote::histories;
+
+    /// Returns 1 if a store's directory was the last writer of a prefix, without opening the store.
+    _maniac_remote_last_writer(url, store, [options]): DirectOnly => remote::last_writer;
+
+    /// Acquires, requests or releases the lease of a prefix, and returns its state as JSON.
+    _maniac_remote_lease(url, store, action, [options]): WriteExternal => remote::lease;
+
+    /// Checks the settings and the TLS files of a node without starting it.
+    _maniac_cluster_check(options): DirectOnly => cluster::check;
+};

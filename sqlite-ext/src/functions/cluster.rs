@@ -5,80 +5,79 @@ use std::time::Duration;
 
 use maniac_cluster::{ChangeKind, Config};
 use maniac_store::CommitId;
-use rusqlite::functions::Context;
-use rusqlite::types::ValueRef;
-use rusqlite::{Connection, OpenFlags, Result};
+use rusqlite::types::Null;
+use rusqlite::{Connection, OpenFlags};
 
-use super::caller::{check_writable, flag, optional, progress, should_continue, with_store};
+use super::call::Call;
 use crate::connection::with_session;
-use crate::errors::{VfsResult, invalid_call, sql};
+use crate::errors::{VfsError, VfsResult};
 use crate::vfs::{Database, finish_uploads};
 
 /// How often `maniac_serve` checks for an interrupt.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub fn check(context: &Context<'_>) -> Result<()> {
-    Config::parse(&context.get::<String>(0)?).and_then(|config| config.check_files()).map_err(sql)
+pub fn check(call: &Call<'_>) -> VfsResult<Null> {
+    Config::parse(&call.get::<String>(0)?)?.check_files()?;
+    Ok(Null)
 }
 
-pub fn create(context: &Context<'_>) -> Result<i64> {
-    let config: String = context.get(0)?;
-    with_store(context, |database| Ok(maniac_cluster::create(database.store(), &Config::parse(&config)?)? as i64))
+pub fn create(call: &Call<'_>) -> VfsResult<i64> {
+    let config: String = call.get(0)?;
+    Ok(maniac_cluster::create(&call.store()?, &Config::parse(&config)?)? as i64)
 }
 
-/// Runs `call` with the store whose URI is the second argument, or else with the connection's. Newer
-/// versions of SQLite read the schema for any SELECT, which a copy of a node may refuse.
-fn with_named_store<T>(
-    context: &Context<'_>,
-    function: &str,
-    call: impl FnOnce(&mut Database) -> VfsResult<T>,
-) -> Result<T> {
-    let Some(uri) = optional(context, 1)? else {
-        return check_writable(context, function).and_then(|()| with_store(context, call));
-    };
+/// Runs `work` with the store whose URI is the second argument, or else with the connection's.
+/// Newer versions of SQLite read the schema for any SELECT, which a copy of a node may refuse.
+fn with_named_store<T>(call: &Call<'_>, work: impl FnOnce(&mut Database) -> VfsResult<T>) -> VfsResult<T> {
+    let Some(uri) = call.optional(1)? else { return call.check_writable().and_then(|()| call.with_database(work)) };
     let named = Connection::open_with_flags(uri, OpenFlags::default().difference(OpenFlags::SQLITE_OPEN_CREATE))?;
-    with_session(&named, |session| call(&mut session.database)).map_err(sql)
+    with_session(&named, |session| work(&mut session.database))
 }
 
-pub fn recover(context: &Context<'_>) -> Result<i64> {
-    let path: String = context.get(0)?;
-    let mut report = progress(context, "recovered")?;
-    with_named_store(context, "maniac_cluster_recover", |database| {
+pub fn recover(call: &Call<'_>) -> VfsResult<i64> {
+    let path: String = call.get(0)?;
+    let mut report = call.progress("recovered");
+    with_named_store(call, |database| {
         Ok(database.store().backup().recover_node(Path::new(&path), &mut report)?.0 as i64)
     })
 }
 
-pub fn start(context: &Context<'_>) -> Result<i64> {
-    let (config, should_continue): (String, _) = (context.get(0)?, should_continue(context)?);
-    with_named_store(context, "maniac_cluster_start", |database| {
-        Ok(maniac_cluster::start(database.store(), &Config::parse(&config)?, &should_continue)? as i64)
+pub fn start(call: &Call<'_>) -> VfsResult<i64> {
+    let config: String = call.get(0)?;
+    with_named_store(call, |database| {
+        Ok(maniac_cluster::start(database.store(), &Config::parse(&config)?, &call.should_continue())? as i64)
     })
 }
 
-pub fn add(context: &Context<'_>) -> Result<i64> {
-    match context.len() {
-        2 => change(context, ChangeKind::AddVoter),
-        _ if context.get_raw(2) == ValueRef::Text(b"learner") => change(context, ChangeKind::AddLearner),
-        _ => Err(invalid_call("maniac_cluster_add takes a node id, an address, and optionally 'learner'")),
-    }
+pub fn add(call: &Call<'_>) -> VfsResult<i64> {
+    let kind = if call.flag(2, "learner")? { ChangeKind::AddLearner } else { ChangeKind::AddVoter };
+    change(call, kind, &call.get::<String>(1)?)
 }
 
-/// Applies a change to the node whose id is the first argument. The second one is its address.
-pub fn change(context: &Context<'_>, kind: ChangeKind) -> Result<i64> {
-    let id: i64 = context.get(0)?;
-    let address: String = if context.len() > 1 { context.get(1)? } else { String::new() };
-    let should_continue = should_continue(context)?;
-    with_store(context, |database| {
-        Ok(maniac_cluster::change(database.store(), (kind, id as u64, &address), &should_continue)?)
-    })?;
+pub fn remove(call: &Call<'_>) -> VfsResult<i64> {
+    change(call, ChangeKind::Remove, "")
+}
+
+pub fn promote(call: &Call<'_>) -> VfsResult<i64> {
+    change(call, ChangeKind::Promote, "")
+}
+
+pub fn transfer_leader(call: &Call<'_>) -> VfsResult<i64> {
+    change(call, ChangeKind::TransferLeader, "")
+}
+
+/// Applies a change to the node whose id is the first argument.
+fn change(call: &Call<'_>, kind: ChangeKind, address: &str) -> VfsResult<i64> {
+    let id: i64 = call.get(0)?;
+    maniac_cluster::change(&*call.store()?, (kind, id as u64, address), &call.should_continue())?;
     Ok(id)
 }
 
-pub fn committed(context: &Context<'_>) -> Result<Option<i64>> {
-    let text: String = context.get(0)?;
+pub fn committed(call: &Call<'_>) -> VfsResult<Option<i64>> {
+    let text: String = call.get(0)?;
     let bad = || format!("{text:?} is not a commit id: maniac_last_error() shows the id after an in-doubt commit");
-    let id = CommitId::parse(&text).ok_or_else(|| invalid_call(bad()))?;
-    with_store(context, |database| {
+    let id = CommitId::parse(&text).ok_or_else(|| VfsError::input(bad()))?;
+    call.with_database(|database| {
         // This connection's transaction may be based on that commit, before it has reached a
         // quorum.
         database.version()?;
@@ -87,21 +86,20 @@ pub fn committed(context: &Context<'_>) -> Result<Option<i64>> {
     })
 }
 
-pub fn stop(context: &Context<'_>) -> Result<bool> {
-    let expects_restart = flag(context, 0, "restart", "maniac_cluster_stop takes no argument, or 'restart'")?;
-    with_store(context, |database| {
-        if database.store().cluster_node().is_leader() {
-            finish_uploads(database.store());
-        }
-        Ok(maniac_cluster::stop(database.store(), expects_restart)?)
-    })
+pub fn stop(call: &Call<'_>) -> VfsResult<bool> {
+    let expects_restart = call.flag(0, "restart")?;
+    let store = &call.store()?;
+    if store.cluster_node().is_leader() {
+        finish_uploads(store);
+    }
+    Ok(maniac_cluster::stop(store, expects_restart)?)
 }
 
-pub fn serve(context: &Context<'_>) -> Result<Option<i64>> {
-    if !with_store(context, |database| Ok(maniac_cluster::is_started(database.store())))? {
-        return Err(invalid_call("this process is not a node of a cluster: call maniac_cluster_start first"));
+pub fn serve(call: &Call<'_>) -> VfsResult<Option<i64>> {
+    if !maniac_cluster::is_started(&*call.store()?) {
+        return Err(VfsError::input("this process is not a node of a cluster: call maniac_cluster_start first"));
     }
-    let should_continue = should_continue(context)?;
+    let should_continue = call.should_continue();
     while should_continue() {
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -9,41 +9,37 @@ use maniac_disk::Locks;
 use maniac_disk::os::process_access;
 use maniac_remote::Progress;
 use maniac_store::{KeyChoice, Snapshot, Store, StoreError, VersionRef};
-use rusqlite::Result;
-use rusqlite::functions::Context;
 use serde_json::json;
 
-use super::caller::{optional, progress, with_store};
+use super::call::Call;
 use crate::errors::{VfsError, VfsResult};
 
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 
-pub fn verify(context: &Context<'_>) -> Result<String> {
-    let (directory, report): (Option<String>, _) = (optional(context, 0)?, progress(context, "verified")?);
-    with_store(context, |database| {
-        let store = database.store();
-        let (file, remote) = (store.followed_file().path()?, store.upload_state().remote()?);
-        if let Some(file) = &file
-            && let Some(PageNo(no)) = maniac_follow::first_difference(store, file, &report)?
-        {
-            let message = format!(
-                "page {no} of {} differs from its store, although no transaction has changed it. Check the file \
+pub fn verify(call: &Call<'_>) -> VfsResult<String> {
+    let (directory, report): (Option<String>, _) = (call.optional(0)?, call.progress("verified"));
+    let store = &call.store()?;
+    let (file, remote) = (store.followed_file().path()?, store.upload_state().remote()?);
+    if let Some(file) = &file
+        && let Some(PageNo(no)) = maniac_follow::first_difference(store, file, &report)?
+    {
+        let message = format!(
+            "page {no} of {} differs from its store, although no transaction has changed it. Check the file \
                  with PRAGMA integrity_check. If it is sound, restart the follower, which then compares all pages",
-                file.display()
-            );
-            return Err(VfsError::new(Kind::Corrupt, message));
+            file.display()
+        );
+        return Err(VfsError::new(Kind::Corrupt, message));
+    }
+    let (version, pages) = match &remote {
+        Some(remote) => {
+            let scratch = Scratch::new(store, directory.as_deref().map_or(store.path(), Path::new), &report)?;
+            restore_and_compare(store, (&remote.url, &remote.options), &scratch.copy, &report)?
         }
-        let (version, pages) = match &remote {
-            Some(remote) => {
-                let scratch = Scratch::new(store, directory.as_deref().map_or(store.path(), Path::new), &report)?;
-                restore_and_compare(store, (&remote.url, &remote.options), &scratch.copy, &report)?
-            }
-            None => (store.refresh()?, 0),
-        };
-        let (file, url) = (file.map(|file| file.display().to_string()), remote.map(|remote| remote.url));
-        Ok(json!({"version": version.0, "file": file, "url": url, "pages": pages}).to_string())
-    })
+        None => (store.refresh()?, 0),
+    };
+    let (file, url) = (file.map(|file| file.display().to_string()), remote.map(|remote| remote.url));
+    Ok(json!({"version": version.0, "file": file, "url": url, "pages": pages}).to_string())
 }
 
 /// Returns the compared version, and the number of pages in all branches.

@@ -4,40 +4,35 @@ use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_store::{Holder, Store, StoreError, VersionRef};
-use rusqlite::Result;
-use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 use serde_json::{Value, json};
 
-use super::caller::{connection, flag, should_continue, version_ref, with_store};
+use super::call::Call;
 use super::drill::remove_abandoned_copy;
-use crate::errors::{VfsError, VfsResult, invalid_call};
+use crate::errors::{VfsError, VfsResult};
 
 /// The offset of the number of free pages in SQLite's header.
 const FREELIST_COUNT: usize = 36;
 
-pub fn erase(context: &Context<'_>) -> Result<String> {
-    let dry_run = flag(context, 1, "dry run", "the second argument of maniac_erase can only be 'dry run'")?;
+pub fn erase(call: &Call<'_>) -> VfsResult<String> {
+    let dry_run = call.flag(1, "dry run")?;
     // NULL is an error, because a failed lookup must not erase everything.
-    let before = match context.get_raw(0) {
+    let missing = || VfsError::input("maniac_erase needs a version, a time, a tag or 'all history'");
+    let before = match call.raw(0) {
         ValueRef::Text(b"all history") => None,
-        value => Some(
-            version_ref(value)
-                .ok_or_else(|| invalid_call("maniac_erase needs a version, a time, a tag or 'all history'"))??,
-        ),
+        _ => Some(call.version_ref(0)?.ok_or_else(missing)?),
     };
-    if !connection(context)?.is_autocommit() {
-        return Err(invalid_call("maniac_erase cannot run inside a transaction"));
+    if !call.db.is_autocommit() {
+        return Err(VfsError::input("maniac_erase cannot run inside a transaction"));
     }
-    let should_continue = should_continue(context)?;
-    with_store(context, |database| {
+    call.with_database(|database| {
         let store = database.store();
         let first = match before {
             None => store.refresh()?,
             Some(VersionRef::Version(version)) => version,
             Some(other) => store.refs().resolve(database.branch(), other)?,
         };
-        let (plan, aside) = maniac_remote::erase(store, first, dry_run, &should_continue)?;
+        let (plan, aside) = maniac_remote::erase(store, first, dry_run, &call.should_continue())?;
         let mut remaining = Vec::from_iter(plan.holders.iter().map(holder));
         remaining.extend(
             aside

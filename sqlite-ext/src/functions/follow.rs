@@ -6,25 +6,21 @@ use std::time::Duration;
 use maniac_base::BranchId;
 use maniac_disk::os::path_from_bytes;
 use maniac_follow::{FileFollower, Phase};
-use rusqlite::Result;
-use rusqlite::functions::Context;
 use rusqlite::types::{Value, ValueRef};
 
-use super::caller::{connection, flag, should_continue};
+use super::call::Call;
 use super::progress::Progress;
 use super::transfer::check_is_path;
 use crate::connection::with_session;
-use crate::errors::{VfsError, invalid_call, sql};
+use crate::errors::{VfsError, VfsResult};
 
 /// The call fails if the follower does no work for this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A followed file names its store even after it is lost. A path that is not UTF-8 is a blob.
-pub fn store_of(context: &Context<'_>) -> Result<Value> {
-    let is_new = context.len() > 1;
-    let file = context.get_raw(0).as_bytes().ok().filter(|_| !is_new || context.get_raw(1) == ValueRef::Text(b"new"));
-    let file =
-        path_from_bytes(file.ok_or_else(|| invalid_call("_maniac_store_of takes a path, and optionally 'new'"))?);
+pub fn store_of(call: &Call<'_>) -> VfsResult<Value> {
+    let is_new = call.flag(1, "new")?;
+    let file = path_from_bytes(call.raw(0).as_bytes().map_err(VfsError::input)?);
     let store = Some(maniac_follow::default_store(file)).filter(|store| is_new || !file.is_dir() && store.is_dir());
     Ok(store.map_or(Value::Null, |store| {
         store.into_os_string().into_string().map_or_else(|path| path.into_encoded_bytes().into(), Value::Text)
@@ -32,9 +28,9 @@ pub fn store_of(context: &Context<'_>) -> Result<Value> {
 }
 
 /// Returns a closure that shows a bar for each phase, and returns false after an interrupt.
-fn phase_progress(context: &Context<'_>) -> Result<impl FnMut(Phase, (u64, u64)) -> bool> {
-    let (should_continue, mut current) = (should_continue(context)?, None::<(Phase, Progress)>);
-    Ok(move |phase, (done, total)| {
+fn phase_progress(call: &Call<'_>) -> impl FnMut(Phase, (u64, u64)) -> bool {
+    let (should_continue, mut current) = (call.should_continue(), None::<(Phase, Progress)>);
+    move |phase, (done, total)| {
         let verb = match phase {
             Phase::Comparing => "compared",
             Phase::Checking => "checked",
@@ -48,16 +44,16 @@ fn phase_progress(context: &Context<'_>) -> Result<impl FnMut(Phase, (u64, u64))
             bar.report(done, total)
         }
         should_continue()
-    })
+    }
 }
 
-pub fn call(context: &Context<'_>) -> Result<i64> {
-    let path: Option<String> = context.get(0)?;
-    let is_deferred = context.len() > 1 && context.get_raw(1) == ValueRef::Text(b"replace later");
-    let usage = "maniac_follow takes a path, and optionally 'replace' or 'replace later'";
-    let replaces = is_deferred || flag(context, 1, "replace", usage)?;
-    let mut report = phase_progress(context)?;
-    with_session(&*connection(context)?, |session| {
+pub fn follow(call: &Call<'_>) -> VfsResult<i64> {
+    let path: Option<String> = call.get(0)?;
+    // The command passes this word for a file that it has just exported from the store.
+    let is_deferred = call.raw(1) == ValueRef::Text(b"replace later");
+    let replaces = is_deferred || call.flag(1, "replace")?;
+    let mut report = phase_progress(call);
+    with_session(call.db, |session| {
         if session.database.has_write_transaction() {
             return Err(VfsError::input("maniac_follow cannot run inside a transaction that writes; commit first"));
         }
@@ -81,5 +77,4 @@ pub fn call(context: &Context<'_>) -> Result<i64> {
         }
         Ok(store.branch_head(BranchId::MAIN)?.0 as i64)
     })
-    .map_err(sql)
 }

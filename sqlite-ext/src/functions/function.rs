@@ -1,15 +1,16 @@
 //! Registers a scalar function, checks the caller's right to call it, and records its errors.
+#![allow(unsafe_code)]
 
 use std::ffi::c_int;
 use std::sync::Arc;
 
 use maniac_history::relations::FunctionInfo;
 use rusqlite::functions::{Context, FunctionFlags};
-use rusqlite::types::{Type, Value};
+use rusqlite::types::Value;
 use rusqlite::{Connection, Error, Result};
 
-use super::caller::{check_connection_writable, check_writable, is_store_attached};
-use crate::errors::VfsError;
+use super::call::Call;
+use crate::errors::VfsResult;
 use crate::last_error::Registration;
 
 /// The declaration of a scalar function.
@@ -19,7 +20,7 @@ pub struct Function {
     /// The names of the parameters. Optional ones come last, in brackets.
     pub parameters: &'static [&'static str],
     pub access: Access,
-    pub call: fn(&Context<'_>) -> Result<Value>,
+    pub run: fn(&Call<'_>) -> VfsResult<Value>,
 }
 
 /// The effect of a function, which determines who may call it.
@@ -56,10 +57,11 @@ impl Function {
         (required..=self.parameters.len()).try_for_each(|count| {
             let registration = registration.clone();
             let call = move |context: &Context<'_>| {
-                let result = self.check_access(context).and_then(|()| (self.call)(context));
-                result.map_err(|error| {
-                    Error::UserFunctionError(registration.error_slot.record(self.convert_error(error)).into())
-                })
+                // SAFETY: the reference ends with the call, and no function sends it to a thread.
+                let db = unsafe { context.get_connection() }?;
+                let call = Call { name: self.name, arguments: context, db: &db };
+                let result = self.check_access(&call).and_then(|()| (self.run)(&call));
+                result.map_err(|error| Error::UserFunctionError(registration.error_slot.record(error).into()))
             };
             connection.create_scalar_function(self.name, count as c_int, flags | FunctionFlags::SQLITE_UTF8, call)
         })
@@ -70,27 +72,13 @@ impl Function {
         FunctionInfo { name: self.name, description: self.description, parameters, ..FunctionInfo::default() }
     }
 
-    fn check_access(&self, context: &Context<'_>) -> Result<()> {
+    fn check_access(&self, call: &Call<'_>) -> VfsResult<()> {
         match self.access {
             Access::Read | Access::DirectOnly => Ok(()),
-            Access::Setting if context.is_empty() => Ok(()),
-            Access::Write | Access::Setting => check_writable(context, self.name),
-            Access::Copy if !is_store_attached(context)? => check_writable(context, self.name),
-            Access::WriteExternal | Access::Copy => check_connection_writable(context, self.name),
+            Access::Setting if call.arguments.is_empty() => Ok(()),
+            Access::Write | Access::Setting => call.check_writable(),
+            Access::Copy if !call.is_store_attached()? => call.check_writable(),
+            Access::WriteExternal | Access::Copy => call.check_connection_writable(),
         }
-    }
-
-    /// Gives an error its kind. For an argument of the wrong type, also names function and
-    /// argument.
-    fn convert_error(&self, error: Error) -> VfsError {
-        let Error::InvalidFunctionParameterType(index, found) = error else { return VfsError::sql(error) };
-        let found = match found {
-            Type::Null => "NULL",
-            Type::Integer => "an integer",
-            Type::Real => "a real number",
-            Type::Text => "a text",
-            Type::Blob => "a blob",
-        };
-        VfsError::input(format!("argument {} of {} cannot be {found}", index + 1, self.name))
     }
 }

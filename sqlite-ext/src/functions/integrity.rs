@@ -9,7 +9,7 @@ use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Snapshot, Store};
 use rusqlite::{Connection, ffi};
 
-use crate::errors::{VfsError, VfsResult, print, warn};
+use crate::errors::{VfsError, VfsResult, print_warning};
 
 /// Runs `PRAGMA integrity_check` on each branch of a store.
 pub fn check_restored(path: &str) -> VfsResult<()> {
@@ -18,9 +18,7 @@ pub fn check_restored(path: &str) -> VfsResult<()> {
         for branch in store.refs().all_branches()? {
             let (name, (_, snapshot)) = (format!("branch \"{}\"", branch.name), store.newest_snapshot(branch.id)?);
             for omission in check_snapshot(&snapshot).map_err(|error| error.context(&name))? {
-                // The function's result is a version, so the warning is printed and logged.
-                print(&format!("maniac: warning: {name}: {omission}"));
-                warn(&format!("{name}: {omission}"));
+                print_warning(&format!("{name}: {omission}"));
             }
         }
         Ok(())

@@ -1,62 +1,56 @@
 //! Implements the functions for changesets, merges and reverts. `catalog` describes each of them.
 
 use maniac_merge::{Conflict, Merged, Options, Policy};
-use rusqlite::functions::Context;
-use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Result};
+use rusqlite::Connection;
 use serde_json::{Value, json};
 
-use super::caller::{connection, optional, point, with_own_transaction};
+use super::call::Call;
 use crate::connection::{StoreVfs, schema_of, with_session};
-use crate::errors::{VfsResult, invalid_call, sql};
+use crate::errors::{VfsError, VfsResult};
 
-pub fn apply(context: &Context<'_>) -> Result<i64> {
-    let changeset = context.get_raw(0).as_blob_or_null()?.unwrap_or_default();
-    let policy = match optional(context, 1)?.map(|word| word.to_ascii_lowercase()).as_deref() {
+pub fn apply(call: &Call<'_>) -> VfsResult<i64> {
+    let changeset = call.raw(0).as_blob_or_null().map_err(rusqlite::Error::from)?.unwrap_or_default();
+    let policy = match call.optional(1)?.map(|word| word.to_ascii_lowercase()).as_deref() {
         None | Some("abort") => Policy::Abort,
         Some("replace") => Policy::Theirs,
         Some("omit") => Policy::Ours,
         Some(other) => {
-            return Err(invalid_call(format!("on_conflict must be 'abort', 'replace' or 'omit', not '{other}'")));
+            return Err(VfsError::input(format!("on_conflict must be 'abort', 'replace' or 'omit', not '{other}'")));
         }
     };
-    let db = connection(context)?;
-    let applied = maniac_merge::apply(&db, &StoreVfs, &schema_of(&db).map_err(sql)?, changeset, policy).map_err(sql)?;
+    let db = call.db;
+    let applied = maniac_merge::apply(db, &StoreVfs, &schema_of(db)?, changeset, policy)?;
     let rows = applied.outcome("on_conflict 'replace' or 'omit' may resolve this");
-    set_conflicts(&db, applied.conflicts).map_err(sql)?;
-    Ok(rows.map_err(sql)? as i64)
+    set_conflicts(db, applied.conflicts)?;
+    Ok(rows? as i64)
 }
 
-pub fn merge(context: &Context<'_>) -> Result<String> {
-    let (source, words, renames): (String, _, _) = (context.get(0)?, optional(context, 1)?, optional(context, 2)?);
-    with_own_transaction(context, "maniac_merge", |db, branch| {
-        let options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
-        report(db, maniac_merge::merge(db, &branch, &source, &options)?).map(to_json)
-    })
+pub fn merge(call: &Call<'_>) -> VfsResult<String> {
+    let (source, words, renames): (String, _, _) = (call.get(0)?, call.optional(1)?, call.optional(2)?);
+    let branch = call.branch()?;
+    let options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
+    report(call.db, maniac_merge::merge(call.db, &branch, &source, &options)?).map(to_json)
 }
 
-pub fn rule(context: &Context<'_>) -> Result<i64> {
-    let (target, rule, db): (String, _, _) = (context.get(0)?, optional(context, 1)?, connection(context)?);
-    if schema_of(&db).map_err(sql)? != "main" {
-        return Err(invalid_call("maniac_merge_rule needs the store as the main database, and not attached"));
+pub fn rule(call: &Call<'_>) -> VfsResult<i64> {
+    let (target, rule, db): (String, _, _) = (call.get(0)?, call.optional(1)?, call.db);
+    if call.is_store_attached()? {
+        return Err(VfsError::input("maniac_merge_rule needs the store as the main database, and not attached"));
     }
-    Ok(maniac_merge::declare_rule(&db, &StoreVfs, &target, rule.as_deref()).map_err(sql)? as i64)
+    Ok(maniac_merge::declare_rule(db, &StoreVfs, &target, rule.as_deref())? as i64)
 }
 
-pub fn revert(context: &Context<'_>) -> Result<String> {
-    let (version, words) = (context.get(0)?, optional(context, 1)?);
-    with_own_transaction(context, "maniac_revert", |db, branch| {
-        let options = Options::parse(words.as_deref())?;
-        report(db, maniac_merge::revert(db, &branch, version, &options)?).map(to_json)
-    })
+pub fn revert(call: &Call<'_>) -> VfsResult<String> {
+    let (version, words) = (call.get(0)?, call.optional(1)?);
+    let branch = call.branch()?;
+    let options = Options::parse(words.as_deref())?;
+    report(call.db, maniac_merge::revert(call.db, &branch, version, &options)?).map(to_json)
 }
 
-pub fn reset(context: &Context<'_>) -> Result<i64> {
-    if context.get_raw(0) == ValueRef::Null {
-        return Err(invalid_call("argument 1 of maniac_reset cannot be NULL"));
-    }
-    let at = point(context, 0)?;
-    with_own_transaction(context, "maniac_reset", |db, branch| Ok(maniac_merge::reset(db, &branch, &at)?.0 as i64))
+pub fn reset(call: &Call<'_>) -> VfsResult<i64> {
+    let at = call.point(0)?;
+    let branch = call.branch()?;
+    Ok(maniac_merge::reset(call.db, &branch, &at)?.0 as i64)
 }
 
 /// Makes `maniac_conflicts` list these conflicts.

@@ -3,71 +3,60 @@
 use maniac_history::migration::State;
 use maniac_migrate::{MigrateError, Migration, Observer};
 use maniac_sqlite_host::Branch;
-use rusqlite::Result;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
-use rusqlite::functions::Context;
 
-use super::caller::{connection, should_continue, with_own_transaction};
+use super::call::Call;
 use super::merge::set_conflicts;
 use super::progress::Progress;
-use crate::errors::{VfsResult, print, warn};
+use crate::errors::{VfsError, VfsResult, print_warning};
 
 /// Runs a step with the name in the first argument, and shows its progress.
-fn observe<T>(
-    context: &Context<'_>,
-    function: &str,
-    step: impl FnOnce(&Branch, &str, Observer<'_>) -> VfsResult<T>,
-) -> Result<T> {
-    let (name, bar): (String, _) = (context.get(0)?, Progress::new("migrated"));
+fn observe<T>(call: &Call<'_>, step: impl FnOnce(&Branch, &str, Observer<'_>) -> VfsResult<T>) -> VfsResult<T> {
+    let (name, bar): (String, _) = (call.get(0)?, Progress::new("migrated"));
     let report = |state: State, percent| bar.report_percent(state.name(), percent);
-    let observer = Observer { should_continue: &should_continue(context)?, report: &report };
-    with_own_transaction(context, function, |db, branch| {
-        let result = step(&branch, &name, observer)?;
-        // SQLite compiles DDL against its cached schema, which only a read brings up to date. If
-        // this one fails, the step has still committed.
-        let _ = db.execute_batch("SELECT 1 FROM main.sqlite_master WHERE 0");
-        Ok(result)
-    })
+    let observer = Observer { should_continue: &call.should_continue(), report: &report };
+    let branch = call.branch()?;
+    let result = step(&branch, &name, observer)?;
+    // SQLite compiles DDL against its cached schema, which only a read brings up to date. If
+    // this one fails, the step has still committed.
+    let _ = call.db.execute_batch("SELECT 1 FROM main.sqlite_master WHERE 0");
+    Ok(result)
 }
 
-pub fn start(context: &Context<'_>) -> Result<String> {
+pub fn start(call: &Call<'_>) -> VfsResult<String> {
     // The shell's readfile() returns a blob.
-    let script = match context.get_raw(1).as_blob() {
-        Ok(bytes) => std::str::from_utf8(bytes)?.to_owned(),
-        Err(_) => context.get(1)?,
+    let script = match call.raw(1).as_blob() {
+        Ok(bytes) => std::str::from_utf8(bytes).map_err(VfsError::input)?.to_owned(),
+        Err(_) => call.get(1)?,
     };
-    let foreign_keys = connection(context)?.db_config(SQLITE_DBCONFIG_ENABLE_FKEY)?;
-    observe(context, "maniac_migration_start", |branch, name, observer| {
+    let foreign_keys = call.db.db_config(SQLITE_DBCONFIG_ENABLE_FKEY)?;
+    observe(call, |branch, name, observer| {
         let mut migration = Migration::create(branch, name, &script, foreign_keys, observer)?;
         for warning in migration.warnings() {
-            // The function's result is a state, so the warning is printed and logged.
-            print(&format!("maniac: warning: {warning}"));
-            warn(warning);
+            print_warning(warning);
         }
         Ok(migration.prepare()?.name().to_owned())
     })
 }
 
-pub fn cutover(context: &Context<'_>) -> Result<i64> {
-    observe(context, "maniac_migration_cutover", |branch, name, observer| {
-        Ok(Migration::cut_over(branch, name, observer)?.0 as i64)
-    })
+pub fn cutover(call: &Call<'_>) -> VfsResult<i64> {
+    observe(call, |branch, name, observer| Ok(Migration::cut_over(branch, name, observer)?.0 as i64))
 }
 
-pub fn rollback(context: &Context<'_>) -> Result<i64> {
-    observe(context, "maniac_migration_rollback", |branch, name, observer| {
-        let (db, outcome) = (connection(context)?, Migration::open(branch, name, observer)?.roll_back());
+pub fn rollback(call: &Call<'_>) -> VfsResult<i64> {
+    observe(call, |branch, name, observer| {
+        let (db, outcome) = (call.db, Migration::open(branch, name, observer)?.roll_back());
         match &outcome {
-            Ok(_) => set_conflicts(&db, Vec::new())?,
-            Err(MigrateError::LostWrites(lost)) => set_conflicts(&db, lost.clone())?,
+            Ok(_) => set_conflicts(db, Vec::new())?,
+            Err(MigrateError::LostWrites(lost)) => set_conflicts(db, lost.clone())?,
             Err(_) => {}
         }
         Ok(outcome?.0 as i64)
     })
 }
 
-pub fn drop(context: &Context<'_>) -> Result<String> {
-    observe(context, "maniac_migration_drop", |branch, name, observer| {
+pub fn drop(call: &Call<'_>) -> VfsResult<String> {
+    observe(call, |branch, name, observer| {
         Migration::open(branch, name, observer)?.remove()?;
         Ok(name.to_owned())
     })

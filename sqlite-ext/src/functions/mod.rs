@@ -1,8 +1,6 @@
 //! Scalar SQL functions.
 
-#![allow(unsafe_code)]
-
-mod caller;
+mod call;
 mod catalog;
 mod cluster;
 mod drill;
@@ -14,6 +12,7 @@ mod integrity;
 mod key;
 mod merge;
 mod migration;
+mod process;
 mod progress;
 mod remote;
 mod repair;

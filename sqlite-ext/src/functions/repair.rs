@@ -7,33 +7,31 @@ use maniac_base::{BranchId, Kind};
 use maniac_follow::{FileFollower, FollowError};
 use maniac_merge::Repair;
 use maniac_sqlite_host::{Branch, Vfs};
-use rusqlite::functions::Context;
-use rusqlite::{Connection, Result};
+use rusqlite::Connection;
 use serde_json::json;
 
-use super::caller::{check_writable, connection, is_store_attached, with_own_transaction, with_store};
+use super::call::Call;
 use super::merge::{report, to_json};
 use crate::connection::{StoreVfs, with_session};
-use crate::errors::{VfsError, VfsResult, sql};
+use crate::errors::{VfsError, VfsResult};
 
 /// The call fails if the follower does no work for this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest wait for the follower while the application is locked out.
 const LOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub fn writable_file(context: &Context<'_>) -> Result<String> {
-    with_store(context, |database| Ok(maniac_merge::writable_file(database.store())?.display().to_string()))
+pub fn writable_file(call: &Call<'_>) -> VfsResult<String> {
+    Ok(maniac_merge::writable_file(&call.store()?)?.display().to_string())
 }
 
-pub fn repair(context: &Context<'_>) -> Result<String> {
-    let request: String = context.get(0)?;
-    if is_store_attached(context)? {
-        return repair_file(&*connection(context)?, &request).map_err(sql);
+pub fn repair(call: &Call<'_>) -> VfsResult<String> {
+    let request: String = call.get(0)?;
+    if call.is_store_attached()? {
+        return repair_file(call.db, &request);
     }
-    check_writable(context, "maniac_repair")?;
-    with_own_transaction(context, "maniac_repair", |db, branch| {
-        report(db, Repair::parse(&branch, &request)?.apply_to_branch(db, &branch)?).map(to_json)
-    })
+    call.check_writable()?;
+    let branch = call.branch()?;
+    report(call.db, Repair::parse(&branch, &request)?.apply_to_branch(call.db, &branch)?).map(to_json)
 }
 
 fn repair_file(db: &Connection, request: &str) -> VfsResult<String> {

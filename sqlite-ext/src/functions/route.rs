@@ -1,30 +1,28 @@
 //! Implements `maniac_route` and `maniac_route_sql`.
 
 use maniac_route::protocol::Cell;
-use rusqlite::Result;
-use rusqlite::functions::Context;
 use serde_json::Value;
 
-use super::caller::{connection, optional};
+use super::call::Call;
 use crate::connection::router_of;
-use crate::errors::{invalid_call, sql};
+use crate::errors::{VfsError, VfsResult};
 use crate::tables::routed;
 
-pub fn explain(context: &Context<'_>) -> Result<String> {
+pub fn explain(call: &Call<'_>) -> VfsResult<String> {
     let invalid = || {
-        invalid_call(
+        VfsError::input(
             "the parameters of maniac_route are a JSON array of numbers, texts and nulls, such as json_array(7, 'ada')",
         )
     };
-    let parameters = optional(context, 1)?.map_or(Some(Vec::new()), |json| cells_of(&json)).ok_or_else(invalid)?;
-    let db = connection(context)?;
-    maniac_router::explain(&router_of(&db).map_err(sql)?, &context.get::<String>(0)?, &parameters).map_err(sql)
+    let parameters = call.optional(1)?.map_or(Some(Vec::new()), |json| cells_of(&json)).ok_or_else(invalid)?;
+    let db = call.db;
+    Ok(maniac_router::explain(&router_of(db)?, &call.get::<String>(0)?, &parameters)?)
 }
 
-pub fn rewrite(context: &Context<'_>) -> Result<Option<String>> {
-    let db = connection(context)?;
-    let table_for = |types| Ok(routed::for_types(&db, types)?);
-    Ok(maniac_router::rewrite(&db, &context.get::<String>(0)?, || Ok(router_of(&db)?), &table_for))
+pub fn rewrite(call: &Call<'_>) -> VfsResult<Option<String>> {
+    let db = call.db;
+    let table_for = |types| Ok(routed::for_types(db, types)?);
+    Ok(maniac_router::rewrite(db, &call.get::<String>(0)?, || Ok(router_of(db)?), &table_for))
 }
 
 fn cells_of(json: &str) -> Option<Vec<Cell>> {

@@ -6,17 +6,16 @@ use maniac_base::{BranchId, duration};
 use maniac_merge::{MergeError, Options, SyncWarning};
 use maniac_sqlite_host::Branch;
 use maniac_sync::{Location, Origin, SyncError, Transfer};
+use rusqlite::Connection;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
-use rusqlite::functions::Context;
-use rusqlite::{Connection, Result};
 
-use super::caller::{optional, should_continue, with_own_transaction};
+use super::call::Call;
 use super::merge::{report, to_json};
 use super::progress::Progress;
 use super::transfer::check_is_path;
 use crate::background_thread::BackgroundThread;
 use crate::connection::with_session;
-use crate::errors::{VfsError, VfsResult, invalid_call, sql};
+use crate::errors::{VfsError, VfsResult};
 use crate::vfs::PROCESS;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
@@ -26,63 +25,59 @@ fn progress(verb: &'static str) -> impl Fn(u64, u64) {
     move |done, total| bar.report(done, total)
 }
 
-pub fn clone(context: &Context<'_>) -> Result<i64> {
-    let (url, path, options): (String, String, _) = (context.get(0)?, context.get(1)?, optional(context, 2)?);
-    check_is_path(&path).map_err(sql)?;
-    let location = Location::new(&url, &options.unwrap_or_default()).map_err(sql)?;
-    let version =
-        maniac_sync::clone(&PROCESS, location, path.as_ref(), &should_continue(context)?, &progress("cloned"));
-    Ok(version.map_err(sql)?.0 as i64)
+pub fn clone(call: &Call<'_>) -> VfsResult<i64> {
+    let (url, path, options): (String, String, _) = (call.get(0)?, call.get(1)?, call.optional(2)?);
+    check_is_path(&path)?;
+    let location = Location::new(&url, &options.unwrap_or_default())?;
+    let version = maniac_sync::clone(&PROCESS, location, path.as_ref(), &call.should_continue(), &progress("cloned"));
+    Ok(version?.0 as i64)
 }
 
-pub fn pull(context: &Context<'_>) -> Result<String> {
-    let (words, renames) = (optional(context, 0)?, optional(context, 1)?);
-    with_own_transaction(context, "maniac_pull", |db, branch| {
-        let options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
-        let (main, should_continue, progress) = (only_main(branch)?, should_continue(context)?, progress("pulled"));
-        let origin = Origin::open(&PROCESS, &main.store, Location::of(&main.store)?, &should_continue, &progress)?;
-        let mut summary = report(db, maniac_merge::pull(db, &main, &origin, &options)?)?;
-        let Transfer { commits, bytes } = origin.transfer();
-        summary.extend([("fetched", commits.into()), ("bytes", bytes.into())]);
-        Ok(to_json(summary))
-    })
+pub fn pull(call: &Call<'_>) -> VfsResult<String> {
+    let (words, renames) = (call.optional(0)?, call.optional(1)?);
+    let branch = call.branch()?;
+    let options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
+    let (main, should_continue, progress) = (only_main(branch)?, call.should_continue(), progress("pulled"));
+    let origin = Origin::open(&PROCESS, &main.store, Location::of(&main.store)?, &should_continue, &progress)?;
+    let mut summary = report(call.db, maniac_merge::pull(call.db, &main, &origin, &options)?)?;
+    let Transfer { commits, bytes } = origin.transfer();
+    summary.extend([("fetched", commits.into()), ("bytes", bytes.into())]);
+    Ok(to_json(summary))
 }
 
-pub fn push(context: &Context<'_>) -> Result<String> {
-    let (url, options) = (optional(context, 0)?, optional(context, 1)?);
+pub fn push(call: &Call<'_>) -> VfsResult<String> {
+    let (url, options) = (call.optional(0)?, call.optional(1)?);
     if url.is_none() && options.is_some() {
-        return Err(invalid_call("maniac_push takes options only together with a URL"));
+        return Err(VfsError::input("maniac_push takes options only together with a URL"));
     }
-    with_own_transaction(context, "maniac_push", |_, branch| {
-        let (main, should_continue, progress) = (only_main(branch)?, should_continue(context)?, progress("pushed"));
-        let location = url
-            .as_ref()
-            .map_or_else(|| Location::of(&main.store), |url| Location::new(url, &options.unwrap_or_default()))?;
-        let origin = Origin::open(&PROCESS, &main.store, location, &should_continue, &progress)?;
-        let warnings = if url.is_some() { maniac_merge::sync_check(&main.head()?)? } else { Vec::new() };
-        if url.is_some() {
-            origin.adopt()?;
-        }
-        let pushed = maniac_merge::push(&main, &origin)?;
-        let mut summary = vec![("pushed", pushed.into()), ("bytes", origin.transfer().bytes.into())];
-        let describe = |SyncWarning { target, problem, remedy }| format!("{target}: {problem} {remedy}");
-        summary.extend((!warnings.is_empty()).then(|| ("warnings", warnings.into_iter().map(describe).collect())));
-        Ok(to_json(summary))
-    })
+    let branch = call.branch()?;
+    let (main, should_continue, progress) = (only_main(branch)?, call.should_continue(), progress("pushed"));
+    let location = url
+        .as_ref()
+        .map_or_else(|| Location::of(&main.store), |url| Location::new(url, &options.unwrap_or_default()))?;
+    let origin = Origin::open(&PROCESS, &main.store, location, &should_continue, &progress)?;
+    let warnings = if url.is_some() { maniac_merge::sync_check(&main.head()?)? } else { Vec::new() };
+    if url.is_some() {
+        origin.adopt()?;
+    }
+    let pushed = maniac_merge::push(&main, &origin)?;
+    let mut summary = vec![("pushed", pushed.into()), ("bytes", origin.transfer().bytes.into())];
+    let describe = |SyncWarning { target, problem, remedy }| format!("{target}: {problem} {remedy}");
+    summary.extend((!warnings.is_empty()).then(|| ("warnings", warnings.into_iter().map(describe).collect())));
+    Ok(to_json(summary))
 }
 
-pub fn background(context: &Context<'_>) -> Result<Option<String>> {
-    let (interval, words) = (optional(context, 0)?, optional(context, 1)?);
-    with_own_transaction(context, "maniac_sync", |db, branch| {
-        let options = Options::parse(words.as_deref())?;
-        if options.is_dry_run {
-            return Err(VfsError::input("maniac_sync has no dry run; use maniac_pull('dry run')"));
-        }
-        let parse = |text: &String| duration::parse_option("interval", text, MIN_INTERVAL).map_err(VfsError::input);
-        let thread = interval.as_ref().map(|text| start(db, parse(text)?, only_main(branch)?, options)).transpose()?;
-        drop(with_session(db, |session| Ok(std::mem::replace(&mut session.background_sync, thread)))?);
-        Ok(interval)
-    })
+pub fn background(call: &Call<'_>) -> VfsResult<Option<String>> {
+    let (interval, words) = (call.optional(0)?, call.optional(1)?);
+    let branch = call.branch()?;
+    let options = Options::parse(words.as_deref())?;
+    if options.is_dry_run {
+        return Err(VfsError::input("maniac_sync has no dry run; use maniac_pull('dry run')"));
+    }
+    let parse = |text: &String| duration::parse_option("interval", text, MIN_INTERVAL).map_err(VfsError::input);
+    let thread = interval.as_ref().map(|text| start(call.db, parse(text)?, only_main(branch)?, options)).transpose()?;
+    drop(with_session(call.db, |session| Ok(std::mem::replace(&mut session.background_sync, thread)))?);
+    Ok(interval)
 }
 
 fn only_main(branch: Branch) -> VfsResult<Branch> {

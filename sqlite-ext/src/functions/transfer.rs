@@ -9,6 +9,7 @@ use maniac_store::StoreError;
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags, ffi};
 
+use super::call::Call;
 use super::progress::Progress;
 use crate::errors::{VfsError, VfsResult};
 use crate::last_error::{id_of, with_vfs_message};
@@ -20,15 +21,19 @@ const PAGES_PER_STEP: i32 = 4096;
 const MAX_BUSY_WAIT: Duration = Duration::from_secs(1);
 
 /// Replaces the branch's content with a plain file in one commit, and returns its version. Waits up
-/// to `timeout` for other writers.
-pub fn import(
-    database: &mut Database,
-    path: &str,
-    timeout: Duration,
-    should_continue: &dyn Fn() -> bool,
-) -> VfsResult<i64> {
+/// to the busy timeout for other writers.
+pub fn import(call: &Call<'_>) -> VfsResult<i64> {
+    let path = &call.get::<String>(0)?;
+    if !call.db.is_autocommit() {
+        return Err(VfsError::input("maniac_import cannot run inside a transaction"));
+    }
+    let timeout: u32 = call.db.pragma_query_value(None, "busy_timeout", |row| row.get(0))?;
+    let timeout = Duration::from_millis(timeout.into());
     check_is_path(path)?;
-    if database.has_write_transaction() {
+    let store = &call.store()?;
+    let (branch, is_writing) =
+        call.with_database(|database| Ok((database.branch(), database.has_write_transaction())))?;
+    if is_writing {
         let message = "maniac_import cannot run inside a statement that writes; call it with SELECT";
         return Err(VfsError::input(message));
     }
@@ -43,8 +48,8 @@ pub fn import(
     from.execute_batch("BEGIN")
         .and_then(|()| from.query_row("SELECT count(*) FROM sqlite_schema", (), |row| row.get::<_, i64>(0)))
         .map_err(|error| failed(path, "cannot be read as a SQLite database", error))?;
-    let mut to = open_branch(&branch_uri(database.store(), database.branch())?)?;
-    let have = i64::from(database.store().page_size());
+    let mut to = open_branch(&branch_uri(store, branch)?)?;
+    let have = i64::from(store.page_size());
     let asked: i64 =
         from.query_row("PRAGMA page_size", (), |row| row.get(0)).map_err(|e| failed(path, "page size", e))?;
     if have != 0 && have != asked {
@@ -54,54 +59,55 @@ pub fn import(
         );
         return Err(VfsError::input(message));
     }
-    let (store, file) = (database.store(), Path::new(path));
+    let file = Path::new(path);
     if store.branch_head(BranchId::MAIN)? == Version(0) {
         store
             .permissions()
             .restrict_to(file, store.disk().stat(file).map_err(StoreError::io(file, "look at"))?.access)?;
     }
     to.busy_timeout(timeout.min(MAX_BUSY_WAIT))
-        .and_then(|()| with_vfs_message(id_of(&to), || copy(&from, &mut to, timeout, should_continue)))
+        .and_then(|()| with_vfs_message(id_of(&to), || copy(&from, &mut to, timeout, &call.should_continue())))
         .map_err(|error| failed("the import of", path, error))?;
     drop(to);
-    Ok(database.store().branch_head(database.branch())?.0 as i64)
+    Ok(store.branch_head(branch)?.0 as i64)
 }
 
 /// Writes this connection's snapshot to a new plain file, and returns its size in bytes.
-pub fn export(database: &mut Database, path: &str, report: &mut dyn FnMut(u64, u64) -> bool) -> VfsResult<i64> {
+pub fn export(call: &Call<'_>) -> VfsResult<i64> {
+    let (path, store) = (&call.get::<String>(0)?, call.store()?);
     check_is_path(path)?;
     let folder = Path::new(".").join(path).parent().and_then(|folder| folder.canonicalize().ok());
-    if folder.is_some_and(|folder| folder.starts_with(database.store().path())) {
+    if folder.is_some_and(|folder| folder.starts_with(store.path())) {
         return Err(VfsError::input(format!("{path} is inside the store; choose another path")));
     }
     if Path::new(path).symlink_metadata().is_ok() {
         let message = format!("{path} exists already; choose another name, or remove it first");
         return Err(VfsError::new(Kind::Exists, message));
     }
-    if database.has_write_transaction() {
-        let message = "maniac_export cannot run inside a transaction that has written; commit or roll back first";
-        return Err(VfsError::input(message));
-    }
+    check_has_not_written(call)?;
     let leftovers = ["-wal", "-shm", "-journal"].map(|suffix| format!("{path}{suffix}"));
     if let Some(leftover) = leftovers.iter().find(|leftover| Path::new(leftover).exists()) {
         let message = format!("{leftover} would corrupt the exported file: choose another name, or move it away");
         return Err(VfsError::new(Kind::Exists, message));
     }
-    Ok(maniac_connection::export(&database.snapshot()?, Path::new(path), report)? as i64)
+    let snapshot = call.with_database(Database::snapshot)?;
+    Ok(maniac_connection::export(&snapshot, Path::new(path), &mut call.progress("exported"))? as i64)
 }
 
 /// Copies the whole store, and returns the latest version in the copy.
-pub fn backup(database: &mut Database, path: &str, is_interrupted: &dyn Fn() -> bool) -> VfsResult<i64> {
-    if database.has_write_transaction() {
-        let message = "maniac_backup cannot run inside a transaction that has written; commit or roll back first";
+pub fn backup(call: &Call<'_>) -> VfsResult<i64> {
+    let path: String = call.get(0)?;
+    check_has_not_written(call)?;
+    Ok(call.store()?.backup().create(Path::new(&path), &mut call.progress("backed up"))?.0 as i64)
+}
+
+fn check_has_not_written(call: &Call<'_>) -> VfsResult<()> {
+    if call.with_database(|database| Ok(database.has_write_transaction()))? {
+        let message =
+            format!("{} cannot run inside a transaction that has written; commit or roll back first", call.name);
         return Err(VfsError::input(message));
     }
-    let progress = Progress::new("backed up");
-    let version = database.store().backup().create(Path::new(path), &mut |copied, total| {
-        progress.report(copied, total);
-        !is_interrupted()
-    })?;
-    Ok(version.0 as i64)
+    Ok(())
 }
 
 /// Rejects names that SQLite would interpret as a temporary database or a URI.
@@ -154,5 +160,5 @@ fn copy(
 }
 
 fn failed(what: &str, how: &str, error: rusqlite::Error) -> VfsError {
-    VfsError::sql(error).context(format!("{what} {how}"))
+    VfsError::from(error).context(format!("{what} {how}"))
 }

@@ -102,12 +102,12 @@ unsafe impl<'t> VTab<'t> for Table {
             db: &self.db,
             columns: self.columns,
             row: 0,
-            source: Source::Mirror(Vec::new()),
+            execution: Execution::Mirror(Vec::new()),
         })
     }
 }
 
-enum Source<'t> {
+enum Execution<'t> {
     Mirror(Vec<Cell>),
     Store(Box<StoreRun<'t>>),
 }
@@ -187,11 +187,11 @@ struct Cursor<'t> {
     db: &'t Connection,
     columns: usize,
     row: usize,
-    source: Source<'t>,
+    execution: Execution<'t>,
 }
 
 impl<'t> Cursor<'t> {
-    fn execute(&self, sql: String, mut statement: Statement<'t>, arguments: &Filters<'_>) -> VfsResult<Source<'t>> {
+    fn execute(&self, sql: String, mut statement: Statement<'t>, arguments: &Filters<'_>) -> VfsResult<Execution<'t>> {
         let (start, text) = (Instant::now(), StatementText::new(&sql));
         if signature(&statement) != arguments.get::<i64>(1)? || statement.column_count() != self.columns {
             let error = VfsError::new(Kind::Stale, "the columns of a routed query have changed: prepare it again");
@@ -208,10 +208,10 @@ impl<'t> Cursor<'t> {
                 ));
             }
             decision.record(&router, sql, start.elapsed(), Some(start.elapsed().saturating_sub(answer.waited)));
-            return Ok(Source::Mirror(answer.cells));
+            return Ok(Execution::Mirror(answer.cells));
         }
         bind(&mut statement, &parameters)?;
-        Ok(Source::Store(Box::new(StoreRun::new(router, statement, (decision, sql), start.elapsed()))))
+        Ok(Execution::Store(Box::new(StoreRun::new(router, statement, (decision, sql), start.elapsed()))))
     }
 }
 
@@ -229,26 +229,26 @@ unsafe impl VTabCursor for Cursor<'_> {
         let sql: String = arguments.get(0)?;
         StatementText::new(&sql).store_rule().map_or(Ok(()), |_| Err(failure(not_rewritten())))?;
         let statement = self.db.prepare(&sql)?;
-        (self.source, self.row) = (catch_panic(|| self.execute(sql, statement, arguments)).map_err(failure)?, 0);
+        (self.execution, self.row) = (catch_panic(|| self.execute(sql, statement, arguments)).map_err(failure)?, 0);
         self.next()
     }
 
     fn next(&mut self) -> Result<()> {
         self.row += 1;
-        if let Source::Store(run) = &mut self.source { run.step() } else { Ok(()) }
+        if let Execution::Store(run) = &mut self.execution { run.step() } else { Ok(()) }
     }
 
     fn eof(&self) -> bool {
-        match &self.source {
-            Source::Mirror(cells) => self.row * self.columns > cells.len(),
-            Source::Store(run) => run.row().is_none(),
+        match &self.execution {
+            Execution::Mirror(cells) => self.row * self.columns > cells.len(),
+            Execution::Store(run) => run.row().is_none(),
         }
     }
 
     fn column(&self, context: &mut Context, index: c_int) -> Result<()> {
-        let value = (index as usize).checked_sub(ARGUMENTS).and_then(|column| match &self.source {
-            Source::Mirror(cells) => cells.get((self.row - 1) * self.columns + column).map(output_of),
-            Source::Store(run) => run.row()?.get_ref(column).ok().map(ToSqlOutput::Borrowed),
+        let value = (index as usize).checked_sub(ARGUMENTS).and_then(|column| match &self.execution {
+            Execution::Mirror(cells) => cells.get((self.row - 1) * self.columns + column).map(output_of),
+            Execution::Store(run) => run.row()?.get_ref(column).ok().map(ToSqlOutput::Borrowed),
         });
         context.set_result(&value)
     }

@@ -1,0 +1,152 @@
+//! Gives a function access to its arguments and to the calling connection's store and state.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::{Kind, duration};
+use maniac_history::relations::Point;
+use maniac_sqlite_host::{Branch, Vfs};
+use maniac_store::{Store, VersionRef};
+use rusqlite::functions::Context;
+use rusqlite::types::{FromSql, Type, ValueRef};
+use rusqlite::{Connection, Error};
+
+use super::progress::Progress;
+use crate::connection::{StoreVfs, branch_of, schema_of, with_session};
+use crate::errors::{VfsError, VfsResult};
+use crate::vfs::Database;
+
+/// One call of a scalar function.
+pub struct Call<'c> {
+    /// The function's name in SQL.
+    pub name: &'static str,
+    pub arguments: &'c Context<'c>,
+    /// The calling connection.
+    pub db: &'c Connection,
+}
+
+impl Call<'_> {
+    /// Returns an argument as it is, or NULL if it is missing.
+    pub fn raw(&self, index: usize) -> ValueRef<'_> {
+        if index < self.arguments.len() { self.arguments.get_raw(index) } else { ValueRef::Null }
+    }
+
+    /// Reads a required argument.
+    pub fn get<T: FromSql>(&self, index: usize) -> VfsResult<T> {
+        self.arguments.get(index).map_err(|error| {
+            let Error::InvalidFunctionParameterType(_, found) = error else { return error.into() };
+            let found = match found {
+                Type::Null => "NULL",
+                Type::Integer => "an integer",
+                Type::Real => "a real number",
+                Type::Text => "a text",
+                Type::Blob => "a blob",
+            };
+            VfsError::input(format!("argument {} of {} cannot be {found}", index + 1, self.name))
+        })
+    }
+
+    /// Reads an optional text argument. Returns `None` if it is missing or NULL.
+    pub fn optional(&self, index: usize) -> VfsResult<Option<String>> {
+        if index < self.arguments.len() { self.get(index) } else { Ok(None) }
+    }
+
+    /// Returns true if the call has an argument at `index`, which can only be `word`.
+    pub fn flag(&self, index: usize, word: &str) -> VfsResult<bool> {
+        let is_given = index < self.arguments.len();
+        if is_given && self.raw(index) != word.into() {
+            return Err(VfsError::input(format!("argument {} of {} can only be '{word}'", index + 1, self.name)));
+        }
+        Ok(is_given)
+    }
+
+    /// Parses a version, time or tag. Returns `None` if it is missing or NULL.
+    pub fn version_ref(&self, index: usize) -> VfsResult<Option<VersionRef>> {
+        let text = match self.raw(index) {
+            ValueRef::Null => return Ok(None),
+            ValueRef::Integer(version) => version.to_string(),
+            ValueRef::Real(number) => number.to_string(),
+            ValueRef::Text(text) | ValueRef::Blob(text) => String::from_utf8_lossy(text).into_owned(),
+        };
+        Ok(Some(VersionRef::parse(&text)?))
+    }
+
+    /// Reads a version, time or tag that must not be NULL.
+    pub fn point(&self, index: usize) -> VfsResult<Point> {
+        match self.raw(index) {
+            ValueRef::Integer(version) => Ok(Point::Version(version)),
+            _ => self.get(index).map(Point::Text),
+        }
+    }
+
+    /// Reads a timeout, which is unlimited if it is missing or NULL.
+    pub fn timeout(&self, index: usize) -> VfsResult<Duration> {
+        match self.raw(index) {
+            ValueRef::Null => Ok(Duration::MAX),
+            ValueRef::Text(_) => {
+                duration::parse_option("timeout", &self.get::<String>(index)?, Duration::ZERO).map_err(VfsError::input)
+            }
+            _ => Err(VfsError::input("timeout must be a duration with a unit, such as '5 seconds'")),
+        }
+    }
+
+    /// Runs `work` with the connection's view of its store.
+    pub fn with_database<T>(&self, work: impl FnOnce(&mut Database) -> VfsResult<T>) -> VfsResult<T> {
+        with_session(self.db, |session| work(&mut session.database))
+    }
+
+    /// Returns the connection's store.
+    pub fn store(&self) -> VfsResult<Arc<Store>> {
+        self.with_database(|database| Ok(database.store().clone()))
+    }
+
+    /// Returns the branch for a function that is a transaction of its own. The connection's `main`
+    /// must be a store without an open transaction.
+    pub fn branch(&self) -> VfsResult<Branch> {
+        branch_of(self.db, self.name)
+    }
+
+    /// Returns true if the connection's store is an attached database, and not `main`.
+    pub fn is_store_attached(&self) -> VfsResult<bool> {
+        Ok(schema_of(self.db)? != "main")
+    }
+
+    /// Fails unless the connection has a store open for writing.
+    pub fn check_writable(&self) -> VfsResult<()> {
+        let why = self.with_database(|database| {
+            let path = database.store().path().display();
+            Ok(match (database.store().is_writable(), database.connection.is_read_only()) {
+                (false, _) => Some(format!("this process has no permission to write to {path}")),
+                (true, true) => Some("the store is open read-only (mode=ro or at=)".to_owned()),
+                (true, false) => None,
+            })
+        })?;
+        self.refuse(why.as_deref())
+    }
+
+    /// Fails if the connection is read-only. It need not have a store open.
+    pub fn check_connection_writable(&self) -> VfsResult<()> {
+        self.refuse(self.db.is_readonly("main")?.then_some("the database is open read-only"))
+    }
+
+    fn refuse(&self, why: Option<&str>) -> VfsResult<()> {
+        let query_only: bool = self.db.pragma_query_value(None, "query_only", |row| row.get(0))?;
+        let Some(why) = why.or(query_only.then_some("PRAGMA query_only is on")) else { return Ok(()) };
+        let message = format!("attempt to write a readonly database: {} is refused because {why}", self.name);
+        Err(VfsError::new(Kind::ReadOnly, message))
+    }
+
+    /// Returns a closure that returns false once the calling statement is interrupted.
+    pub fn should_continue(&self) -> impl Fn() -> bool {
+        || !StoreVfs.is_interrupted(self.db)
+    }
+
+    /// Returns a closure that shows completed and total bytes, and returns false after an interrupt.
+    pub fn progress(&self, verb: &'static str) -> impl Fn(u64, u64) -> bool {
+        let (should_continue, bar) = (self.should_continue(), Progress::new(verb));
+        move |done, total| {
+            bar.report(done, total);
+            should_continue()
+        }
+    }
+}
