@@ -115,7 +115,7 @@ function routeStatement(statement, prepareRouted) {
         try {
           return routed[name](...parameters)
         } catch (error) {
-          if (!error.message.includes('the columns of a routed query have changed')) throw error
+          if (!error.message.includes('maniac: stale: ')) throw error
         }
       }
       return run(...parameters)

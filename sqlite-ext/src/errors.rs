@@ -15,7 +15,7 @@ use maniac_merge::MergeError;
 use maniac_migrate::MigrateError;
 use maniac_remote::RemoteError;
 use maniac_router::RouterError;
-use maniac_sqlite_host::HostError;
+use maniac_sqlite_host::{HostError, needs_extension};
 use maniac_store::StoreError;
 use maniac_sync::SyncError;
 use rusqlite::ffi;
@@ -44,6 +44,14 @@ impl VfsError {
     /// Prepends what was being done to the message.
     pub fn context(self, context: impl Display) -> VfsError {
         VfsError { message: format!("{context}: {}", self.message), ..self }
+    }
+
+    /// Adds the remedy if an undo has failed because this SQLite lacks an extension.
+    pub fn with_extension_advice(mut self) -> VfsError {
+        if needs_extension(&self.message) {
+            self.message += ". Load the extension (--load), or run the script (--sql) in the application's SQLite";
+        }
+        self
     }
 
     /// Replaces the generic `SQLITE_ERROR` with `SQLITE_CANTOPEN`.

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use maniac_base::Kind;
 use serde_json::{Value, json};
 
 use crate::args::{Merge, Policy, Repair, Reset, Revert};
@@ -10,8 +11,6 @@ use crate::context::{Context, Session};
 use crate::failure::{Failure, FailureKind, Result};
 use crate::{advice, diff_view, extensions, repair};
 
-/// The end of the extension's message about a version that needs confirmation.
-const CONFIRMATION: &str = "add 'several' to on_conflict";
 /// The JSON summary has all new ids.
 const MAX_LISTED_IDS: usize = 100;
 const REFUSAL: &str = "nothing changed, because of these conflicts";
@@ -76,21 +75,19 @@ pub fn revert(context: &Context, args: &Revert) -> Result {
     let (flags, done) = (&args.repair, &format!("Reverted {}", args.version));
     let (session, store) = &open(context, &args.store, args.branch.as_deref(), flags)?;
     let is_preview = !flags.sql && (flags.dry_run || !flags.apply && repair::followed_file(session)?.is_some());
-    let run = |is_confirmed| {
-        let request = json!({"revert": args.version, "table": args.rows.table, "key": args.rows.key});
-        RepairCommand { context, session, store, flags, request, is_confirmed }.run(&args.policy, done)
-    };
-    match run(args.yes) {
-        Err(failure) if failure.message.ends_with(CONFIRMATION) => {
-            let message = failure.message.replace(CONFIRMATION, "confirm with --yes");
-            if !is_preview {
-                return Err(Failure { message, ..failure });
-            }
+    let request = json!({"revert": args.version, "table": args.rows.table, "key": args.rows.key});
+    let command = RepairCommand { context, session, store, flags, request, is_confirmed: args.yes };
+    let needs_confirmation = || session.value("SELECT _maniac_needs_confirmation(?)", [command.request(&args.policy)]);
+    match command.run(&args.policy, done) {
+        // A preview changes nothing, so it only warns of the missing confirmation.
+        Err(Failure { kind: FailureKind::Shared(Kind::Input), message })
+            if is_preview && needs_confirmation()? == 1 =>
+        {
             match context.output.json {
                 true => eprintln!("{}", json!({"warning": message})),
                 false => eprintln!("maniac: warning: {message}"),
             }
-            run(true)
+            RepairCommand { is_confirmed: true, ..command }.run(&args.policy, done)
         }
         outcome => outcome,
     }
@@ -147,12 +144,7 @@ impl RepairCommand<'_> {
     }
 
     /// Fails, after printing the conflicts of `client` and the options that resolve them.
-    fn refuse<T>(&self, client: &Session, policy: &Policy, mut failure: Failure) -> Result<T> {
-        let causes = ["is not loaded", "no such collation", "no such function", "no such module", "unknown function"];
-        if causes.iter().any(|text| failure.message.contains(text)) {
-            failure.message +=
-                ". Give the extension with --load, or run the output of --sql in the application's SQLite";
-        }
+    fn refuse<T>(&self, client: &Session, policy: &Policy, failure: Failure) -> Result<T> {
         let preview = |policy: &Policy| {
             self.session.records("SELECT 1 FROM maniac_repair_diff(?) LIMIT 1", [self.request(policy)]).map(drop)
         };

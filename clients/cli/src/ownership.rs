@@ -175,11 +175,13 @@ impl Ownership {
             Lease::Shared => self.lease(session, "acquire")?,
             lease => lease,
         };
-        match (lease, remote["last_error"].as_str().filter(|error| error.contains("has taken over"))) {
+        match (lease, remote["last_error"].as_str()) {
             (Lease::Taken { by, .. }, _) => Err(self.loss(&by)),
-            (_, Some(error)) => Err(Failure::new(Kind::Stale, error)),
+            (_, Some(error)) if session.value("SELECT _maniac_remote_is_fenced()", [])? == 1 => {
+                Err(Failure::new(Kind::Stale, error))
+            }
             // With corrupt settings, no upload starts, and so none reports an error.
-            _ if remote["last_error"].is_null() && remote["lag_versions"].as_u64() > Some(0) => {
+            (_, None) if remote["lag_versions"].as_u64() > Some(0) => {
                 match session.value("SELECT maniac_wait_remote(0, '0 seconds')", []) {
                     Err(failure) if failure.is(Kind::Input) => Err(Failure::new(Kind::Unavailable, failure.message)),
                     _ => Ok(()),

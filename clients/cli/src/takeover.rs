@@ -374,13 +374,15 @@ impl Takeover {
 
     /// Without a file, a corrupt store may have the only copy of the last commits.
     fn with_advice(&self, mut failure: Failure) -> Failure {
-        let store = self.ownership.store.display().to_string();
-        if failure.is(Kind::Corrupt) && self.existing_file().is_none() && failure.message.contains(&store) {
-            failure.message += ". To continue from the bucket, without the commits that it lacks, move the store away";
-        } else if failure.is(Kind::Corrupt) && failure.message.starts_with(&self.ownership.url) {
-            failure.message += ". Run `maniac verify` on the disk that wrote last. If that disk is lost, run `maniac \
-                                restore`, and continue in another prefix";
+        if !failure.is(Kind::Corrupt) {
+            return failure;
         }
+        if self.has_store() && self.existing_file().is_none() {
+            failure.message += ". If the store is corrupt, move it away to continue from the bucket, which may lack \
+                                its last commits";
+        }
+        failure.message += ". If the bucket is corrupt, run `maniac verify` on the disk that wrote last. If that \
+                            disk is lost, run `maniac restore`, and continue in another prefix";
         failure
     }
 

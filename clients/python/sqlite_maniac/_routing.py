@@ -19,11 +19,12 @@ class RoutedCursor(sqlite3.Cursor):
         connection = self.connection
         if connection._bypassed.get(sql, 0.0) > monotonic():
             return _execute(self, sql, parameters)
+        rewritten = connection._rewrite(sql)
         try:
-            return _execute(self, connection._rewrite(sql), parameters)
+            return _execute(self, rewritten, parameters)
         except sqlite3.OperationalError as error:
             # Another connection may have changed the schema since the query was rewritten.
-            if "the columns of a routed query have changed" not in str(error):
+            if rewritten is sql or "maniac: stale: " not in str(error):
                 raise
         return _execute(self, sql, parameters)
 

@@ -43,6 +43,13 @@ impl Cause {
     }
 }
 
+/// Returns true if a message quotes SQLite's error for a missing function, collation or module.
+pub fn needs_extension(message: &str) -> bool {
+    ["no such collation", "no such function", "no such module", "unknown function"]
+        .iter()
+        .any(|words| message.contains(words))
+}
+
 /// Returns the reason if the message of an ALTER TABLE blames the object of this type and name.
 pub fn error_in_object<'m>(message: &'m str, kind: &str, name: &str) -> Option<&'m str> {
     let rest = message.strip_prefix(&format!("error in {kind} {name}"))?;
@@ -62,7 +69,7 @@ pub fn is_refusal(error: &rusqlite::Error) -> bool {
         .is_some_and(|error| matches!(error.extended_code & 0xff, ffi::SQLITE_ERROR | ffi::SQLITE_CONSTRAINT))
 }
 
-pub fn kind_of(error: &ffi::Error) -> Kind {
+pub(crate) fn kind_of(error: &ffi::Error) -> Kind {
     match (error.extended_code, error.extended_code & 0xff) {
         (ffi::SQLITE_BUSY_SNAPSHOT, _) => Kind::Stale,
         (ffi::SQLITE_IOERR_DATA, _) | (_, ffi::SQLITE_CORRUPT) => Kind::Corrupt,

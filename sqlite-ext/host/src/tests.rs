@@ -23,6 +23,8 @@ fn messages_have_their_causes() {
     ] {
         let error = database("CREATE TABLE t(a)").execute_batch(script).expect_err(script);
         assert_eq!(Cause::of(&error), expected, "{error}");
+        let is_missing = matches!(expected, Some(Cause::MissingModule | Cause::MissingFunction));
+        assert_eq!(crate::needs_extension(&format!("table t: {error}")), is_missing, "{error}");
     }
 }
 

@@ -19,6 +19,12 @@ pub enum MergeError {
     /// An option or a version is invalid.
     #[error("{0}")]
     BadArgument(String),
+    /// Undoing a resync needs the caller's confirmation.
+    #[error(
+        "version {0} is a resync, which may stand for several transactions. To undo them all, add 'several' to \
+         on_conflict (--yes)"
+    )]
+    Unconfirmed(maniac_base::Version),
     /// A declared merge rule cannot be followed.
     #[error(
         "nothing changed, because the merge rule for {target} cannot be followed: {reason}. Remove it with \

@@ -224,6 +224,9 @@ pub static FUNCTIONS: &[Function] = functions! {
     /// Returns the path of the followed file, and fails if a stock SQLite must not open it.
     _maniac_writable_file(): DirectOnly => repair::writable_file;
 
+    /// Returns 1 if a request would undo a resync, and does not confirm that.
+    _maniac_needs_confirmation(request): DirectOnly => repair::needs_confirmation;
+
     /// Uploads the store as a diverged history of a prefix, and returns a JSON summary.
     _maniac_remote_upload_diverged(url, [options]): Write => remote::upload_diverged;
 
@@ -232,6 +235,9 @@ pub static FUNCTIONS: &[Function] = functions! {
 
     /// Compares the store with a prefix: equal, ahead, behind, diverged or unrelated.
     _maniac_remote_compare(url, [options]): DirectOnly => remote::compare;
+
+    /// Returns 1 if the last_error of maniac_remote is that another copy has taken over the prefix.
+    _maniac_remote_is_fenced(): DirectOnly => remote::is_fenced;
 
     /// Lists the history of a prefix and its diverged histories, as JSON.
     _maniac_remote_histories(url, [options]): DirectOnly => remote::histories;

@@ -66,6 +66,12 @@ pub fn last_writer(call: &Call<'_>) -> VfsResult<i64> {
     Ok(maniac_remote::is_last_writer(&bucket, Path::new(&store), &call.should_continue())?.into())
 }
 
+pub fn is_fenced(call: &Call<'_>) -> VfsResult<bool> {
+    let progress = call.store()?.upload_state().progress()?;
+    // In `last_error`, a corruption of the bucket takes precedence.
+    Ok(progress.is_fenced && progress.error.is_some() && progress.corruption.is_none())
+}
+
 pub fn compare(call: &Call<'_>) -> VfsResult<String> {
     let (url, options) = bucket(call)?;
     let comparison = maniac_remote::compare(&call.store()?, &url, &options, &call.should_continue())?;

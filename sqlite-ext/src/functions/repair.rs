@@ -1,11 +1,11 @@
-//! Implements `maniac_repair` and `_maniac_writable_file`.
+//! Implements `maniac_repair` and the checks with which the command prepares it.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind};
 use maniac_follow::{FileFollower, FollowError};
-use maniac_merge::Repair;
+use maniac_merge::{MergeError, Repair};
 use maniac_sqlite_host::{Branch, Vfs};
 use rusqlite::Connection;
 use serde_json::json;
@@ -24,14 +24,20 @@ pub fn writable_file(call: &Call<'_>) -> VfsResult<String> {
     Ok(maniac_merge::writable_file(&call.store()?)?.display().to_string())
 }
 
+pub fn needs_confirmation(call: &Call<'_>) -> VfsResult<bool> {
+    Ok(matches!(Repair::parse(&call.branch()?, &call.get::<String>(0)?), Err(MergeError::Unconfirmed(_))))
+}
+
 pub fn repair(call: &Call<'_>) -> VfsResult<String> {
     let request: String = call.get(0)?;
-    if call.is_store_attached()? {
-        return repair_file(call.db, &request);
-    }
+    let outcome = if call.is_store_attached()? { repair_file(call.db, &request) } else { in_branch(call, &request) };
+    outcome.map_err(VfsError::with_extension_advice)
+}
+
+fn in_branch(call: &Call<'_>, request: &str) -> VfsResult<String> {
     call.check_writable()?;
     let branch = call.branch()?;
-    report(call.db, Repair::parse(&branch, &request)?.apply_to_branch(call.db, &branch)?).map(to_json)
+    report(call.db, Repair::parse(&branch, request)?.apply_to_branch(call.db, &branch)?).map(to_json)
 }
 
 fn repair_file(db: &Connection, request: &str) -> VfsResult<String> {

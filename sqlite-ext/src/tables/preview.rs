@@ -6,7 +6,7 @@ use maniac_sqlite_host::Branch;
 
 use super::table_function::{Arguments, TableFunction};
 use crate::connection::StoreVfs;
-use crate::errors::VfsResult;
+use crate::errors::{VfsError, VfsResult};
 use crate::session::Session;
 
 pub const REPAIR_DIFF: TableFunction = TableFunction {
@@ -19,7 +19,7 @@ pub const REPAIR_DIFF: TableFunction = TableFunction {
             description: "Lists the changes that maniac_repair would make.",
             ..DIFF
         },
-        |session, arguments| preview(session, arguments, false),
+        |session, arguments| preview(session, arguments, false).map_err(VfsError::with_extension_advice),
     )
 };
 

@@ -34,7 +34,7 @@ pub fn run(context: &Context, args: &Query) -> Result {
     let (mut file, mut buffer) = (File::from(stdout().as_fd().try_clone_to_owned()?), Vec::new());
     let out: &mut dyn Write = if format != "rows" && file.metadata()?.is_file() { &mut file } else { &mut buffer };
     let warnings = open(context, args)?.query(&sql, format, out).map_err(|failure| {
-        let is_of_query = failure.is(Kind::Input) || failure.message.starts_with("Catalog Error");
+        let is_of_query = failure.is(Kind::Input) || failure.is(Kind::NotFound);
         if is_of_query { Failure { kind: FailureKind::Sql, ..failure } } else { failure }
     })?;
     warnings.iter().for_each(|warning| log(context, "warning", &args.store.to_string_lossy(), warning));

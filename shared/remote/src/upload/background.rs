@@ -718,6 +718,7 @@ impl Upload {
                     refused,
                     // A concurrent checkpoint or key rotation can cause such an error once.
                     is_store_corrupt: error.is_local_loss() && text == before.error,
+                    is_fenced: matches!(error, RemoteError::Fenced { .. }),
                     error: text,
                     orphans_ms,
                     ..totals

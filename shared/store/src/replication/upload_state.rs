@@ -81,6 +81,8 @@ pub struct UploadProgress {
     pub interval_ms: u64,
     /// True if `error` reports a corrupt or unreadable file of the store itself.
     pub is_store_corrupt: bool,
+    /// True if `error` reports that another copy of the store has become the bucket's writer.
+    pub is_fenced: bool,
     /// The time from which the next verification of the bucket is scheduled, in milliseconds since
     /// the Unix epoch, or 0.
     pub verified_ms: i64,
@@ -226,6 +228,7 @@ impl<'a> UploadState<'a> {
             corruption: lines.get("corruption").cloned(),
             interval_ms: number("interval"),
             is_store_corrupt: number("store_corrupt") > 0,
+            is_fenced: number("fenced") > 0,
             verified_ms: number("verified") as i64,
             warning: lines.get("warning").cloned(),
             gc_error: lines.get("gc_error").cloned(),
@@ -250,6 +253,7 @@ impl<'a> UploadState<'a> {
                 ("interval", progress.interval_ms.to_string()),
                 ("refused", u8::from(progress.refused).to_string()),
                 ("store_corrupt", u8::from(progress.is_store_corrupt).to_string()),
+                ("fenced", u8::from(progress.is_fenced).to_string()),
                 ("verified", progress.verified_ms.to_string()),
             ];
             lines.extend(progress.warning.clone().map(|warning| ("warning", warning)));

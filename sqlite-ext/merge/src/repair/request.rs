@@ -35,8 +35,8 @@ impl Repair {
     /// Parses the JSON object that docs/undo.md describes.
     ///
     /// # Errors
-    /// `BadArgument` if it is invalid, or reverts a resync without confirming that. `Host` if a
-    /// version is not retained.
+    /// `BadArgument` if it is invalid, `Unconfirmed` if it reverts a resync without confirming
+    /// that, and `Host` if a version is not retained.
     pub fn parse(branch: &Branch, json: &str) -> Result<Repair> {
         const USAGE: &str = r#"the request must be a JSON object such as {"revert": 42} or {"merge": "fix"}"#;
         let Ok(fields) = serde_json::from_str::<Map<String, Value>>(json) else { return invalid(USAGE) };
@@ -154,11 +154,7 @@ fn confirmed([before, after]: [Snapshot; 2], branch: &Branch, options: &Options)
         for entry in branch.store.entries(branch.id, before.version())?.up_to(after.version()) {
             let entry = entry?;
             if entry.is_resync {
-                return invalid(format!(
-                    "version {} is a resync, which may stand for several transactions. To undo them all, add \
-                     'several' to on_conflict",
-                    entry.version
-                ));
+                return Err(MergeError::Unconfirmed(entry.version));
             }
         }
     }
