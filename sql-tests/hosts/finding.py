@@ -51,7 +51,7 @@ def filters():
     lines = [line.split("Z  ")[1] for line in maniac("log", STORE, "-t", "t", "-n", 4).splitlines()]
     assert lines == ["drop table t  drop index i", "create index i", "t +2 -1", "u -1  t ~1"], lines
     assert maniac_json("show", STORE, 4, "--stat") == [{"table_name": "t", "inserts": 2, "updates": 0, "deletes": 1}]
-    assert maniac_json("show", STORE, "2..4") == maniac_json("diff", STORE, 2, 4) == maniac_json("diff", STORE, "2..4")
+    assert maniac_json("diff", STORE, 2, 4) == maniac_json("diff", STORE, "2..4")
     maniac("show", STORE, last + 1, code=4)
     fails(lambda: value(db, "SELECT 1 FROM maniac_log WHERE only_op = 'drop'"), "must be insert")
     fails(lambda: value(db, "SELECT 1 FROM maniac_log WHERE only_key = 1"), "needs a table")

@@ -331,7 +331,6 @@ pub struct Diff {
 #[derive(clap::Args)]
 pub struct Show {
     pub store: PathBuf,
-    /// A version, or a range A..B
     pub version: String,
     #[command(flatten)]
     pub options: DiffOptions,

@@ -22,11 +22,8 @@ pub fn diff(context: &Context, args: &Diff) -> Result {
 }
 
 pub fn show(context: &Context, args: &Show) -> Result {
-    let open = |at| context.open(&args.store, &Selection { branch: args.options.branch.clone(), at });
-    if let Some(range) = args.version.split_once("..") {
-        return print(context, &open(None)?, range, &args.options);
-    }
-    let session = open(Some(args.version.clone()))?;
+    let selection = Selection { branch: args.options.branch.clone(), at: Some(args.version.clone()) };
+    let session = context.open(&args.store, &selection)?;
     let version = args.version.parse().unwrap_or(session.value("SELECT maniac_head()", [])?.as_i64().unwrap_or(0));
     let Some(entry) = log::entry(&session, version)? else {
         let message = format!("the log of this branch has no version {version}: see `maniac log`, or give --branch");

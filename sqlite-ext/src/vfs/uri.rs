@@ -36,14 +36,13 @@ pub struct Request {
 }
 
 /// Parameters of a store, and those that SQLite itself knows.
-const PARAMETERS: [&str; 16] = [
+const PARAMETERS: [&str; 15] = [
     "branch",
     "at",
     "keyfile",
     "cache_dir",
     "maniac_read",
     "compression",
-    "compression_level",
     "follow",
     "quiet",
     "mode",
@@ -66,8 +65,7 @@ impl Request {
         // Drivers have parameters of their own, which begin with an underscore.
         let unknown = keys.iter().find(|key| !key.starts_with('_') && !PARAMETERS.contains(&&***key));
         if let Some(key) = unknown {
-            let message =
-                format!("no such URI parameter: {key}; use branch, at, keyfile, compression, compression_level, mode");
+            let message = format!("no such URI parameter: {key}; use branch, at, keyfile, compression, mode");
             return Err(VfsError::input(message));
         }
         let at = parameter("at").map(|text| VersionRef::parse(&text)).transpose()?;
@@ -97,18 +95,8 @@ impl Request {
             && !must_exist
             && branch.as_deref().is_none_or(|branch| branch == "main");
         let key = KeyChoice::of_parameter(parameter("keyfile").as_deref());
-        let level = parameter("compression_level");
-        let compression = match (parameter("compression"), &level) {
-            (None, None) => None,
-            (None, Some(_)) => {
-                let message = "compression_level needs compression=lz4 or compression=zstd";
-                return Err(VfsError::input(message));
-            }
-            (Some(method), level) => {
-                let compression = Compression::parse(&method, level.as_deref());
-                Some(compression.map_err(VfsError::input)?)
-            }
-        };
+        let compression = parameter("compression").map(|method| Compression::parse(&method, None));
+        let compression = compression.transpose().map_err(VfsError::input)?;
         Ok(Request {
             path,
             branch,
