@@ -727,9 +727,15 @@ pub const TIME_UNITS: [&str; 3] = ["auto", "seconds", "milliseconds"];
 pub const REPLACEMENTS: [&str; 2] = ["delete", "truncate"];
 pub const SNAPSHOT_MODES: [&str; 4] = ["initial", "when_needed", "always", "no_data"];
 
-#[derive(clap::Args)]
+// A `[[publish]]` of the configuration file has the same settings.
+#[derive(Clone, Debug, clap::Args, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Publish {
+    #[serde(alias = "file")]
     pub store: PathBuf,
+    // The command has a global option for it.
+    #[arg(skip)]
+    pub keyfile: Option<PathBuf>,
     /// kafka://HOST:PORT, nats://HOST:PORT, the path of a file, or - for standard output
     pub url: String,
     /// The branch [default: main]
@@ -740,13 +746,15 @@ pub struct Publish {
     pub name: Option<String>,
     /// Publish only this table. The option can be repeated
     #[arg(long = "table", value_name = "TABLE")]
+    #[serde(default)]
     pub tables: Vec<String>,
     /// Start after a version or an event's position, if the sink has no position
     #[arg(long, value_name = "VERSION")]
     pub after: Option<String>,
     /// When to send all rows: to a new sink, also if its position is lost, at each start, or never
-    #[arg(long, value_name = "MODE", default_value = "initial", value_parser = SNAPSHOT_MODES)]
-    pub snapshot: String,
+    /// [default: initial]
+    #[arg(long, value_name = "MODE",  value_parser = SNAPSHOT_MODES)]
+    pub snapshot: Option<String>,
     /// Declared types with or without Kafka Connect's schemas, or SQLite's stored values
     /// [default: that of the sink's events, or else connect]
     #[arg(long, value_parser = EVENT_FORMATS)]
@@ -763,5 +771,6 @@ pub struct Publish {
     pub replace_by: Option<String>,
     /// Exit when the sink has the current head
     #[arg(long)]
+    #[serde(skip)]
     pub once: bool,
 }

@@ -94,13 +94,13 @@ impl Config {
             if !labels.insert(publish.label.clone()) {
                 return Err(format!("[[publish]] number {number} repeats an earlier one: give it another `name`"));
             }
-            let is_source = |path: &PathBuf| location(path) == location(&publish.store);
+            let is_source = |path: &PathBuf| location(path) == location(&publish.args.store);
             if let Some(source) = self.database.iter().find(|its| its.file.iter().chain(&its.store).any(is_source)) {
-                publish.keyfile = publish.keyfile.take().or(source.keyfile.clone());
+                publish.args.keyfile = publish.args.keyfile.take().or(source.keyfile.clone());
                 if source.pattern.is_some() {
                     return Err(format!("[[publish]] number {number} names a pattern: give one file"));
                 }
-                publish.store = source.directory().map_err(|failure| failure.message)?;
+                publish.args.store = source.directory().map_err(|failure| failure.message)?;
                 publish.is_followed_here = source.file.is_some();
             }
         }
@@ -126,7 +126,7 @@ impl Config {
         let of_databases = self.database.iter().map(|service| &service.keyfile);
         let of_mirrors = self.mirror.iter().map(|mirror| &mirror.keyfile);
         let mut paths =
-            of_databases.chain(of_mirrors).chain(self.publish.iter().map(|publish| &publish.keyfile)).flatten();
+            of_databases.chain(of_mirrors).chain(self.publish.iter().map(|publish| &publish.args.keyfile)).flatten();
         paths.try_for_each(|path| read_key(path).map(drop))
     }
 }

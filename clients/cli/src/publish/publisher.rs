@@ -56,7 +56,7 @@ impl<'a> Publisher<'a> {
             session.value("SELECT topic FROM maniac_events WHERE name = ? AND snapshot = 'no_data'", [&args.name])?;
         let name = topic.as_str().and_then(|topic| topic.split('.').next()).unwrap_or_default().to_owned();
         let store = session.value("SELECT path FROM maniac_store", [])?.as_str().unwrap_or_default().into();
-        let mode = &args.snapshot;
+        let mode = args.snapshot.as_deref().unwrap_or("initial");
         Ok(Publisher { args, session, store, name, tables, mode, position, version: 0, progress, is_fenced: false })
     }
 
@@ -225,7 +225,7 @@ pub fn resume_point(args: &Publish, state: SinkState, own: Option<String>, has_p
         SinkState::Empty if !has_published => Resume::After(args.after.clone()),
         SinkState::Expired if has_published => Resume::After(own),
         SinkState::Expired if args.after.is_some() => Resume::After(args.after.clone()),
-        _ if truncates && matches!(args.snapshot.as_str(), "when_needed" | "always") => Resume::Snapshot,
+        _ if truncates && matches!(args.snapshot.as_deref(), Some("when_needed" | "always")) => Resume::Snapshot,
         _ => Resume::Lost,
     }
 }

@@ -1,6 +1,6 @@
 //! A `[[publish]]` of `maniac serve`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,22 +23,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The settings, which `docs/events.md` describes.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(transparent)]
 pub struct PublishConfig {
-    #[serde(alias = "file")]
-    pub store: PathBuf,
-    pub keyfile: Option<PathBuf>,
-    url: String,
-    branch: Option<String>,
-    name: Option<String>,
-    #[serde(default)]
-    tables: Vec<String>,
-    after: Option<String>,
-    snapshot: Option<String>,
-    format: Option<String>,
-    on_mismatch: Option<String>,
-    time_unit: Option<String>,
-    replace_by: Option<String>,
+    pub args: Publish,
     /// Identifies the publisher in logs and metrics. It has no credentials.
     #[serde(skip)]
     pub label: String,
@@ -50,35 +37,36 @@ pub struct PublishConfig {
 impl PublishConfig {
     /// Makes relative paths start at `directory`, and checks the settings.
     pub fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
+        let args = &mut self.args;
         for (setting, value, choices) in [
-            ("snapshot", &self.snapshot, &SNAPSHOT_MODES[..]),
-            ("format", &self.format, &EVENT_FORMATS),
-            ("on_mismatch", &self.on_mismatch, &MISMATCH_POLICIES),
-            ("time_unit", &self.time_unit, &TIME_UNITS),
-            ("replace_by", &self.replace_by, &REPLACEMENTS),
+            ("snapshot", &args.snapshot, &SNAPSHOT_MODES[..]),
+            ("format", &args.format, &EVENT_FORMATS),
+            ("on_mismatch", &args.on_mismatch, &MISMATCH_POLICIES),
+            ("time_unit", &args.time_unit, &TIME_UNITS),
+            ("replace_by", &args.replace_by, &REPLACEMENTS),
         ] {
             if value.as_deref().is_some_and(|value| !choices.contains(&value)) {
                 return Err(format!("needs one of these as its `{setting}`: {}", choices.join(", ")));
             }
         }
-        if self.keyfile.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+        if args.keyfile.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
             return Err("has an empty `keyfile`".into());
         }
         let kind =
-            source_name(&self.store).map_err(|failure| format!("has an invalid `store`: {}", failure.message))?.kind;
-        for relative in self.keyfile.iter_mut().chain((!kind.is_remote()).then_some(&mut self.store)) {
+            source_name(&args.store).map_err(|failure| format!("has an invalid `store`: {}", failure.message))?.kind;
+        for relative in args.keyfile.iter_mut().chain((!kind.is_remote()).then_some(&mut args.store)) {
             *relative = directory.join(&*relative);
         }
-        let destination = match Destination::parse(&self.url) {
+        let destination = match Destination::parse(&args.url) {
             Err(failure) => return Err(format!("has an invalid `url`: {}", failure.message)),
             Ok(Destination::Stdout) => return Err("cannot resume on standard output: give a file or a broker".into()),
             Ok(Destination::File(path)) => {
-                self.url = location(&directory.join(path));
-                self.url.clone()
+                args.url = location(&directory.join(path));
+                args.url.clone()
             }
             Ok(broker) => broker.to_string(),
         };
-        self.label = format!("{} to {destination}", self.name.clone().unwrap_or_else(|| location(&self.store)));
+        self.label = format!("{} to {destination}", args.name.clone().unwrap_or_else(|| location(&args.store)));
         Ok(())
     }
 }
@@ -95,7 +83,7 @@ pub struct PublishService {
 
 impl PublishService {
     pub fn new(context: &Context, config: PublishConfig) -> PublishService {
-        let context = Context { keyfile: config.keyfile.clone().or(context.keyfile.clone()), ..*context };
+        let context = Context { keyfile: config.args.keyfile.clone().or(context.keyfile.clone()), ..*context };
         PublishService {
             progress: Progress::new(&context, Some(config.label.clone())),
             config,
@@ -105,7 +93,7 @@ impl PublishService {
     }
 
     fn has_commit(&self) -> Result<bool> {
-        Ok(Session::new(self.context.locate(&self.config.store)?.read(None, None)?)
+        Ok(Session::new(self.context.locate(&self.config.args.store)?.read(None, None)?)
             .value("SELECT maniac_head()", [])?
             != 0)
     }
@@ -114,7 +102,7 @@ impl PublishService {
     fn lag_ms(&self, version: i64) -> Result<Value> {
         const LAG: &str = "SELECT ifnull((SELECT max(0, round((julianday() - julianday(time)) * 86400000)) \
                            FROM maniac_log WHERE version > ? LIMIT 1), 0)";
-        let branch = self.context.locate(&self.config.store)?.read(self.config.branch.as_deref(), None)?;
+        let branch = self.context.locate(&self.config.args.store)?.read(self.config.args.branch.as_deref(), None)?;
         Session::uninterruptible(branch).value(LAG, [version])
     }
 }
@@ -126,8 +114,8 @@ impl Supervised for PublishService {
 
     fn settings(&self) -> String {
         // The path of a default store changes when its file appears, because links are resolved.
-        let store = self.config.store.canonicalize().unwrap_or_else(|_| location(&self.config.store).into());
-        format!("{:?}", PublishConfig { store, ..self.config.clone() })
+        let store = self.config.args.store.canonicalize().unwrap_or_else(|_| location(&self.config.args.store).into());
+        format!("{:?}", (Publish { store, ..self.config.args.clone() }, self.config.is_followed_here))
     }
 
     fn observer(&self) -> Arc<dyn Observer> {
@@ -139,40 +127,11 @@ impl Supervised for PublishService {
         while self.config.is_followed_here && !self.has_commit().unwrap_or(false) {
             signals::sleep(POLL_INTERVAL)?;
         }
-        let PublishConfig {
-            store,
-            url,
-            branch,
-            name,
-            tables,
-            after,
-            snapshot,
-            format,
-            on_mismatch,
-            time_unit,
-            replace_by,
-            ..
-        } = self.config.clone();
-        let snapshot = match snapshot.as_deref() {
-            // A retry is not a new start.
-            Some("always") if self.progress.counters().events > 0 => "when_needed",
-            mode => mode.unwrap_or("initial"),
-        };
-        let snapshot = snapshot.into();
-        let args = Publish {
-            store,
-            url,
-            branch,
-            name,
-            tables,
-            after,
-            snapshot,
-            format,
-            on_mismatch,
-            time_unit,
-            replace_by,
-            once: false,
-        };
+        let mut args = self.config.args.clone();
+        // A retry is not a new start.
+        if args.snapshot.as_deref() == Some("always") && self.progress.counters().events > 0 {
+            args.snapshot = Some("when_needed".into());
+        }
         let mut publisher = Publisher::open(&self.context, &args, self.progress.clone(), self.position.clone())?;
         let outcome = publisher.run(&Destination::parse(&args.url)?);
         let is_fenced = publisher.is_fenced;
