@@ -630,6 +630,13 @@ pub struct Restore {
     pub options: Option<JsonObject>,
 }
 
+impl Restore {
+    /// Returns the arguments that restore a bucket's newest version.
+    pub fn newest(source: String, target: PathBuf, options: Option<JsonObject>) -> Restore {
+        Restore { source, target, at: None, if_missing: false, options }
+    }
+}
+
 #[derive(clap::Args)]
 pub struct Verify {
     /// A store, a followed file, or the .toml file of a service

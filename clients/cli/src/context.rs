@@ -1,6 +1,7 @@
 //! Opens the store that an argument names, and runs statements on it.
 
 use std::fs;
+use std::io::{BufWriter, Write, stdout};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use sqlite_maniac::{Branch, Database, store_of};
 
 use crate::args::{JsonObject, Selection};
 use crate::failure::{Failure, Result, at_path};
-use crate::output::{Output, abbreviated, object};
+use crate::output::{Output, object};
 use crate::signals;
 use crate::stop::Stop;
 
@@ -62,6 +63,21 @@ impl Context {
         Database::new(directory).with_keyfile(self.keyfile.clone())
     }
 
+    /// Returns the context of a service, whose own key takes precedence.
+    pub fn with_key(&self, keyfile: Option<&PathBuf>) -> Context {
+        Context { keyfile: keyfile.or(self.keyfile.as_ref()).cloned(), ..*self }
+    }
+
+    /// Opens `main` of the store in a directory for writing.
+    pub fn open_store(&self, directory: &Path) -> Result<Session> {
+        Ok(Session::new(self.database(directory).branch("main")?))
+    }
+
+    /// Opens `main` of the store in a directory read-only.
+    pub fn read_store(&self, directory: &Path) -> Result<Session> {
+        Ok(Session::new(self.database(directory).read(None, None)?))
+    }
+
     /// Returns the store that `path` names. A followed file names its store even after it is lost.
     pub fn locate(&self, path: &Path) -> Result<Database> {
         let shown = path.display();
@@ -88,7 +104,7 @@ impl Context {
             if session.records("SELECT 1 FROM maniac_follower", [])?.is_empty() {
                 return Err(advice(Failure::new(Kind::Input, format!("{} is no longer followed", path.display()))));
             }
-            session.value("SELECT maniac_follow(?)", [utf8(path)?]).map_err(advice)?;
+            session.follow(path).map_err(advice)?;
         }
         Ok(database)
     }
@@ -129,7 +145,7 @@ impl Session {
         Session::uninterruptible(branch).watched()
     }
 
-    /// Wraps a connection that has its store attached.
+    /// Wraps a connection whose main database is not a store.
     pub fn of(connection: Connection) -> Session {
         Session { connection, _interrupt: None }.watched()
     }
@@ -156,10 +172,15 @@ impl Session {
         Ok(self)
     }
 
-    /// Returns a connection for the functions that need no open store.
-    pub fn without_store(context: &Context) -> Result<Session> {
+    /// Returns a connection for the functions that need neither an open store nor a key.
+    pub fn without_key() -> Result<Session> {
         sqlite_maniac::load()?;
-        let session = Session { connection: Connection::open_in_memory()?, _interrupt: None }.watched();
+        Ok(Session::of(Connection::open_in_memory()?))
+    }
+
+    /// Like `without_key`, but also makes the context's key that of the process.
+    pub fn without_store(context: &Context) -> Result<Session> {
+        let session = Session::without_key()?;
         if let Some(path) = &context.keyfile {
             session.value("SELECT maniac_key(?)", [read_key(path)?])?;
         }
@@ -210,6 +231,16 @@ impl Session {
             .map_err(|error| self.explain(error))
     }
 
+    /// Returns the version that the connection sees.
+    pub fn head(&self) -> Result<i64> {
+        Ok(self.value("SELECT maniac_head()", [])?.as_i64().unwrap_or(0))
+    }
+
+    /// Follows a file until the session ends. Returns the version that has its current content.
+    pub fn follow(&self, file: &Path) -> Result<Value> {
+        self.value("SELECT maniac_follow(?)", [utf8(file)?])
+    }
+
     /// Returns the result of a function that returns JSON text.
     pub fn json(&self, sql: &str, parameters: impl Params) -> Result<Value> {
         self.value(sql, parameters).map(parsed)
@@ -255,17 +286,27 @@ impl Session {
         rows.map(|row| row.map_err(|error| self.explain(error))).collect()
     }
 
-    /// Prints the rows of one of Maniac's tables. Long values are abbreviated, except in JSON.
+    /// Prints the rows of one of Maniac's tables. In JSON, its JSON columns are nested.
     pub fn print(&self, output: Output, sql: &str, parameters: impl Params) -> Result {
         let mut statement = self.connection.prepare(sql).map_err(|error| self.explain(error))?;
         let columns = names(&statement);
-        let nest = |(name, value): (&String, Value)| match (name.as_str(), value) {
-            (name, value) if output.json && JSON_COLUMNS.contains(&name) => parsed(value),
-            ("old" | "new" | "current", Value::String(row)) if row.starts_with('{') => abbreviated(&row).into(),
-            (_, value) => value,
+        let nest = |(name, value): (&String, Value)| {
+            if output.json && JSON_COLUMNS.contains(&name.as_str()) { parsed(value) } else { value }
         };
         let rows = statement.query_map(parameters, |row| Ok(columns.iter().zip(values(row)).map(nest).collect()))?;
         output.rows(&columns, rows.map(|row| row.map_err(|error| self.explain(error))))
+    }
+
+    /// Prints a query whose rows are the lines of an SQL script.
+    pub fn print_script(&self, output: Output, sql: &str, parameters: impl Params) -> Result {
+        if output.json {
+            return self.print(output, sql, parameters);
+        }
+        let mut out = BufWriter::new(stdout().lock());
+        for line in self.connection.prepare(sql)?.query_map(parameters, |row| row.get::<_, String>(0))? {
+            writeln!(out, "{}", line.map_err(|error| self.explain(error))?)?;
+        }
+        Ok(out.flush()?)
     }
 
     /// Runs a statement of the user, and prints its rows if it has columns.

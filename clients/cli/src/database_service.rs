@@ -25,12 +25,12 @@ use crate::supervisor::Supervised;
 const CLOSING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Records and uploads the file's current state, and returns its version.
-pub fn run_once(service: &Service, context: &Context) -> Result<Value> {
+pub fn run_once(service: &Service, context: &Context) -> Result<i64> {
     DatabaseService::new(context, service.clone())?
         .with_rebuild(|started| upload_once(service, context, &mut started.rebuilder))
 }
 
-fn upload_once(service: &Service, context: &Context, rebuilder: &mut Option<Rebuilder>) -> Result<Value> {
+fn upload_once(service: &Service, context: &Context, rebuilder: &mut Option<Rebuilder>) -> Result<i64> {
     let directory = service.directory()?;
     let mut ownership = service.ownership(context)?;
     let (is_new, session) = (!directory.exists(), service.open(context)?);
@@ -54,7 +54,7 @@ fn upload_once(service: &Service, context: &Context, rebuilder: &mut Option<Rebu
     if let Some(corruption) = status.follower["corruption"].as_str() {
         return Err(Failure::new(FailureKind::Problem, corruption));
     }
-    let version = session.value("SELECT maniac_head()", [])?;
+    let version = session.head()?;
     close(context, &directory, session);
     Ok(version)
 }
@@ -86,7 +86,7 @@ pub struct DatabaseService {
 
 impl DatabaseService {
     pub fn new(context: &Context, service: Service) -> Result<DatabaseService> {
-        let context = Context { keyfile: service.keyfile.clone().or(context.keyfile.clone()), ..*context };
+        let context = context.with_key(service.keyfile.as_ref());
         let directory = service.directory()?;
         Ok(DatabaseService {
             store: ServedStore::new(context.database(&directory), service.cluster.is_some()),
@@ -199,8 +199,7 @@ impl DatabaseService {
         if let Value::String(warning) = session.value("SELECT max(warning) FROM maniac_follower", [])? {
             log(&self.context, "warning", &directory.display().to_string(), &warning);
         }
-        let (error, version) =
-            ("SELECT max(last_error) FROM maniac_follower", session.value("SELECT maniac_head()", [])?);
+        let (error, version) = ("SELECT max(last_error) FROM maniac_follower", session.head()?);
         match (&self.service.file, session.value(error, [])?) {
             (Some(_), Value::String(error)) => self.log.set(vec![error]),
             (Some(file), _) => self.log.started(&format!("following {} at version {version}", file.display())),
@@ -272,7 +271,7 @@ impl DatabaseService {
             return self.stop_node(&session);
         }
         let recorded = match missing {
-            Some(_) if service.is_match || session.value("SELECT maniac_head()", [])? == 0 => Ok(()),
+            Some(_) if service.is_match || session.head()? == 0 => Ok(()),
             Some(failure) => Err(failure),
             None if is_first => service.record(&session).and_then(|()| service.configure(&session)),
             None => service.record(&session),

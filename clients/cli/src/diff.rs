@@ -1,7 +1,5 @@
 //! The subcommands `diff`, `show` and `blame`.
 
-use std::io::{BufWriter, Write, stdout};
-
 use maniac_base::Kind;
 use sqlite_maniac::rusqlite::types::Value;
 
@@ -24,7 +22,7 @@ pub fn diff(context: &Context, args: &Diff) -> Result {
 pub fn show(context: &Context, args: &Show) -> Result {
     let selection = Selection { branch: args.options.branch.clone(), at: Some(args.version.clone()) };
     let session = context.open(&args.store, &selection)?;
-    let version = args.version.parse().unwrap_or(session.value("SELECT maniac_head()", [])?.as_i64().unwrap_or(0));
+    let version = args.version.parse().unwrap_or(session.head()?);
     let Some(entry) = log::entry(&session, version)? else {
         let message = format!("the log of this branch has no version {version}: see `maniac log`, or give --branch");
         return Err(Failure::new(Kind::NotFound, message));
@@ -48,19 +46,12 @@ fn print(context: &Context, session: &Session, (from, to): (&str, &str), options
     let point = |text: &str| text.parse().map_or_else(|_| Value::Text(text.to_owned()), Value::Integer);
     let (from, to, RowFilter { table, key }) = (point(from), (!to.is_empty()).then(|| point(to)), &options.rows);
     if options.stat {
-        return diff_view::print_stat(context.output, session, ROWS, (from, to, table, key));
-    } else if !options.sql {
-        return diff_view::print(context.output, session, ROWS, (from, to, table, key));
-    } else if context.output.json {
-        return session.print(context.output, SCRIPT, (from, to, table));
+        diff_view::print_stat(context.output, session, ROWS, (from, to, table, key))
+    } else if options.sql {
+        session.print_script(context.output, SCRIPT, (from, to, table))
+    } else {
+        diff_view::print(context.output, session, ROWS, (from, to, table, key))
     }
-    let mut out = BufWriter::new(stdout().lock());
-    for statement in
-        session.connection().prepare(SCRIPT)?.query_map((from, to, table), |row| row.get::<_, String>(0))?
-    {
-        writeln!(out, "{}", statement.map_err(|error| session.explain(error))?)?;
-    }
-    Ok(out.flush()?)
 }
 
 pub fn blame(context: &Context, args: &Blame) -> Result {

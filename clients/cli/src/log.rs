@@ -29,7 +29,7 @@ pub fn run(context: &Context, args: &Log) -> Result {
         let parameters = (&args.rows.table, &args.rows.key, &operations, since, &args.until, after, up_to, limit);
         session.records(SQL, parameters).map(|rows| rows.into_iter().map(nested))
     };
-    let mut head = session.value("SELECT maniac_head()", [])?.as_i64().unwrap_or(0);
+    let mut head = session.head()?;
     // The log can only be read forwards, so ever longer ranges are read, from the head backwards.
     let (mut versions, mut up_to, mut span) = (Vec::new(), head, i64::from(args.max_count));
     while let missing @ 1.. = i64::from(args.max_count) - versions.len() as i64

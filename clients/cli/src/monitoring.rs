@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use maniac_base::Kind;
-use maniac_http::{ListenOptions, Server};
-use maniac_monitor::{DEFAULT_PORT, Dashboard, Observer, Query, StoreReader};
+use maniac_http::{ListenOptions, Request, Response, Server};
+use maniac_monitor::{DEFAULT_PORT, Observer, Query, StoreReader};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sqlite_maniac::Database;
 
-use crate::context::Session;
+use crate::context::{Context, Session};
 use crate::failure::{Failure, Result};
+use crate::service_log::log;
 
 type Rows = std::result::Result<Vec<Value>, maniac_monitor::Failure>;
 
@@ -34,6 +35,18 @@ impl DashboardConfig {
         for path in [&mut self.token_file, &mut self.tls_cert, &mut self.tls_key].into_iter().flatten() {
             *path = directory.join(&*path);
         }
+    }
+
+    /// Answers requests with `respond` until the server is dropped.
+    pub fn listen(
+        &self,
+        context: &Context,
+        respond: impl Fn(&Request) -> Response + Send + Sync + 'static,
+    ) -> Result<Server> {
+        let server = Server::start(&self.options(), respond)
+            .map_err(|error| Failure::new(error.kind, format!("[dashboard]: {error}")))?;
+        log(context, "info", "dashboard", &format!("listening at {}", server.url()));
+        Ok(server)
     }
 
     pub fn options(&self) -> ListenOptions {
@@ -191,13 +204,6 @@ impl Observer for Observers {
     fn tiers(&self) -> Vec<Value> {
         self.collect(Observer::tiers)
     }
-}
-
-/// Serves the dashboard, `/metrics` and `/healthz` until the server is dropped.
-pub fn start_server(options: &ListenOptions, observers: Observers) -> Result<Server> {
-    let dashboard = Dashboard::start(observers)?;
-    Server::start(options, move |request| dashboard.respond(request))
-        .map_err(|error| Failure::new(error.kind, format!("[dashboard]: {error}")))
 }
 
 impl From<Failure> for maniac_monitor::Failure {

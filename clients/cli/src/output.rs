@@ -10,9 +10,6 @@ use crate::failure::Result;
 /// The widths of a table's columns are taken from this many rows or bytes.
 const MEASURED_ROWS: usize = 1000;
 const MEASURED_BYTES: usize = 1 << 20;
-/// A string of more characters is abbreviated to its first `ABBREVIATED_CHARS`.
-const MAX_CHARS: usize = 200;
-const ABBREVIATED_CHARS: usize = 60;
 
 #[derive(Clone, Copy)]
 pub struct Output {
@@ -68,28 +65,6 @@ pub fn object(columns: &[String], row: Vec<Value>) -> JsonObject {
         object.insert(if object.contains_key(name) { format!("{name}:{position}") } else { name.clone() }, value);
     }
     object
-}
-
-/// Abbreviates the long texts and blobs in the JSON text of a row, and adds their sizes.
-pub fn abbreviated(mut json: &str) -> String {
-    let mut out = String::new();
-    while json.len() > MAX_CHARS
-        && let Some(start) = json.find('"')
-    {
-        let mut strings = serde_json::Deserializer::from_str(&json[start..]).into_iter::<String>();
-        let Some(Ok(string)) = strings.next() else { break };
-        let (end, chars) = (start + strings.byte_offset(), string.chars().count());
-        if chars <= MAX_CHARS {
-            out += &json[..end];
-        } else {
-            let digits = string.strip_prefix("x'").and_then(|rest| rest.strip_suffix('\''));
-            let size = digits.map_or(format!("{chars} characters"), |digits| format!("{} bytes", digits.len() / 2));
-            let prefix = Value::String(string.chars().take(ABBREVIATED_CHARS).collect());
-            out += &format!("{}{prefix}... ({size})", &json[..start]);
-        }
-        json = &json[end..];
-    }
-    out + json
 }
 
 /// Formats a value for a person. Control characters are escaped, and NULL is empty.

@@ -72,7 +72,7 @@ pub struct Ownership {
 
 impl Ownership {
     pub fn new(context: &Context, url: String, options: Option<String>, store: PathBuf) -> Ownership {
-        Ownership { url, options, store, context: Context { keyfile: None, ..*context }, compared: None }
+        Ownership { url, options, store, context: context.clone(), compared: None }
     }
 
     pub fn lease(&self, session: &Session, action: &str) -> Result<Lease> {
@@ -86,13 +86,13 @@ impl Ownership {
 
     /// Returns true if the last renewal has found no other holder.
     pub fn holds_lease(&self) -> bool {
-        let lease = Session::without_store(&self.context).and_then(|session| self.lease(&session, "status"));
+        let lease = Session::without_key().and_then(|session| self.lease(&session, "status"));
         matches!(lease, Ok(Lease::Held | Lease::Requested { .. }))
     }
 
     /// Releases the lease, and logs a failure.
     pub fn release(&self) {
-        if let Err(failure) = Stop::default().enter(|| self.lease(&Session::without_store(&self.context)?, "release")) {
+        if let Err(failure) = Stop::default().enter(|| self.lease(&Session::without_key()?, "release")) {
             log(&self.context, "error", &self.url, &format!("the lease stays until it expires: {}", failure.message));
         }
     }

@@ -1,6 +1,5 @@
 //! Shows, prints or applies a revert or a merge for a followed file.
 
-use std::io::{BufWriter, Write, stdout};
 use std::path::Path;
 use std::time::Duration;
 
@@ -69,7 +68,7 @@ pub fn lock_risk(session: &Session, path: &str) -> Result<Option<String>> {
 
 /// The output may be piped to a client, so it never has the text of conflicting rows.
 pub fn print_sql(context: &Context, session: &Session, request: &str) -> Result {
-    let outcome = print_lines(context, session, request);
+    let outcome = session.print_script(context.output, "SELECT sql FROM maniac_repair_sql(?)", [request]);
     let Conflicts(conflicts) = Conflicts::read(session)?;
     if conflicts.iter().any(|conflict| conflict["resolution"] == "aborted") {
         return Err(Failure::new(FailureKind::Conflict, "there are conflicts: omit --sql to list them"));
@@ -77,16 +76,4 @@ pub fn print_sql(context: &Context, session: &Session, request: &str) -> Result 
         eprintln!("maniac: warning: the script resolves {} conflicts: omit --sql to list them", conflicts.len());
     }
     outcome
-}
-
-fn print_lines(context: &Context, session: &Session, request: &str) -> Result {
-    const QUERY: &str = "SELECT sql FROM maniac_repair_sql(?)";
-    if context.output.json {
-        return session.print(context.output, QUERY, [request]);
-    }
-    let mut out = BufWriter::new(stdout().lock());
-    for line in session.connection().prepare(QUERY)?.query_map([request], |row| row.get::<_, String>(0))? {
-        writeln!(out, "{}", line.map_err(|error| session.explain(error))?)?;
-    }
-    Ok(out.flush()?)
 }

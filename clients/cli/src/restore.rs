@@ -30,7 +30,7 @@ pub fn run(context: &Context, args: &Restore) -> Result {
     }
     let is_store = args.target.extension().is_some_and(|extension| extension == "maniac");
     let version = match (source_name(args.source.as_ref())?.kind == maniac_base::SourceKind::Bucket, is_store) {
-        (true, true) => Source { context, args }.download(&args.target, args.at.as_deref())?,
+        (true, true) => Bucket { context, args }.download(&args.target, args.at.as_deref())?,
         (true, false) => restore_file(context, args, &default_store(&args.target)?)?,
         (false, true) if args.at.is_some() => {
             let message = "a backup directory is restored with all its versions: omit --at, or restore to a plain file";
@@ -50,22 +50,22 @@ pub fn run(context: &Context, args: &Restore) -> Result {
 /// Restores a plain file from a bucket, and makes `store` able to continue the bucket's history.
 /// Without `at`, it fails with `NotFound` only if the prefix is known to have no transaction.
 pub fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<Value> {
-    let source = Source { context, args };
+    let bucket = Bucket { context, args };
     let has_store = store.read_dir().map_or(store.exists(), |mut entries| entries.next().is_some());
     let info = |message: &str| log(context, "info", &store.display().to_string(), message);
-    let comparison = match has_store.then(|| source.compare(store)).transpose() {
+    let comparison = match has_store.then(|| bucket.compare(store)).transpose() {
         // An earlier version may be intact.
         Err(failure) if args.at.is_some() && failure.is(Kind::Corrupt) => Some("equal".into()),
         comparison => comparison.map_err(not_empty)?,
     };
     let with_new_store = || match &args.at {
-        Some(at) => source.restore_version(Some(at), Some(store)),
-        None => source.restore_with_store(store),
+        Some(at) => bucket.restore_version(Some(at), Some(store)),
+        None => bucket.restore_with_store(store),
     };
     let version = match comparison.as_ref().and_then(Value::as_str) {
         None => with_new_store(),
-        Some("equal" | "ahead") if args.at.is_some() => source.restore_version(args.at.as_deref(), None),
-        Some("equal") if source.is_drill() => source.restore_version(None, None),
+        Some("equal" | "ahead") if args.at.is_some() => bucket.restore_version(args.at.as_deref(), None),
+        Some("equal") if bucket.is_drill() => bucket.restore_version(None, None),
         Some("equal") => restore_from_store(context, store, &args.target),
         Some("ahead") => {
             info("it has commits that the bucket lacks, so the file is restored from it");
@@ -117,16 +117,16 @@ pub fn restore_and_follow(context: &Context, store: &Path, target: &Path) -> Res
 
 /// Downloads the newest version beside the store `args.target`, and leaves that unchanged.
 pub fn stage_store(context: &Context, args: &Restore) -> Result<Staging> {
-    Source { context, args }.stage_newest(&args.target)
+    Bucket { context, args }.stage_newest(&args.target)
 }
 
 /// The bucket of a restore.
-struct Source<'a> {
+struct Bucket<'a> {
     context: &'a Context,
     args: &'a Restore,
 }
 
-impl Source<'_> {
+impl Bucket<'_> {
     /// Returns true if the bucket's content must be checked, so that no local copy can stand in.
     fn is_drill(&self) -> bool {
         self.args.options.as_ref().is_some_and(|options| options.contains_key("integrity_check"))
@@ -268,16 +268,12 @@ pub fn rename(from: &Path, to: &Path) -> Result {
 
 /// Returns `None` if the store follows no file.
 fn follower_state(context: &Context, store: &Path) -> Result<Option<String>> {
-    let read =
-        || Session::new(context.database(store).read(None, None)?).value("SELECT max(state) FROM maniac_follower", []);
+    let read = || context.read_store(store)?.value("SELECT max(state) FROM maniac_follower", []);
     Ok(read().map_err(not_empty)?.as_str().map(str::to_owned))
 }
 
 /// Makes a store follow the file that was exported from it, without comparing the two.
 pub fn assign(context: &Context, store: &Path, file: &Path) -> Result {
-    let assign = || {
-        let session = Session::new(context.database(store).branch("main")?);
-        session.value("SELECT maniac_follow(?, 'replace later')", [utf8(file)?]).map(drop)
-    };
-    assign().map_err(not_empty)
+    let session = context.open_store(store).map_err(not_empty)?;
+    session.value("SELECT maniac_follow(?, 'replace later')", [utf8(file)?]).map(drop).map_err(not_empty)
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use maniac_http::Server;
-use maniac_monitor::Observer;
+use maniac_monitor::{Dashboard, Observer};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use signal_hook::consts::SIGHUP;
@@ -17,7 +17,7 @@ use crate::context::{Context, Session};
 use crate::database_service::{DatabaseService, run_once};
 use crate::failure::{Failure, Result};
 use crate::mirror::MirrorService;
-use crate::monitoring::{DashboardConfig, Observers, ServedStore, location, start_server};
+use crate::monitoring::{DashboardConfig, Observers, ServedStore, location};
 use crate::publish::PublishService;
 use crate::rebuild::RebuildOptions;
 use crate::service::Service;
@@ -27,6 +27,7 @@ use crate::stop::Stop;
 use crate::supervisor::{Services, Supervised, Supervisor};
 use crate::verify::Schedule;
 
+/// Makes `run` read its configuration file again.
 static RELOAD: AtomicBool = AtomicBool::new(false);
 
 pub fn follow(context: &Context, args: Follow) -> Result {
@@ -52,7 +53,7 @@ pub fn follow(context: &Context, args: Follow) -> Result {
 }
 
 pub fn serve(context: &Context, args: &Serve) -> Result {
-    signals::handle(&[SIGHUP], |_| request_reload())?;
+    signals::handle(&[SIGHUP], |_| RELOAD.store(true, Ordering::Relaxed))?;
     let config = Config::read(&args.config)?;
     if args.check {
         config.check_settings(context)?;
@@ -60,11 +61,6 @@ pub fn serve(context: &Context, args: &Serve) -> Result {
         return context.output.done(&format!("{} is valid.", args.config.display()), &result);
     }
     run(context, config)
-}
-
-/// Makes `run` read its configuration file again.
-pub fn request_reload() {
-    RELOAD.store(true, Ordering::Relaxed);
 }
 
 /// Serves until this thread's stop. Succeeds only if the last commits are recorded and uploaded.
@@ -196,9 +192,8 @@ impl ActiveConfig<'_> {
 
     fn listen(&self, dashboard: Option<&DashboardConfig>) -> Result<Option<Server>> {
         let Some(dashboard) = dashboard else { return Ok(None) };
-        let server = start_server(&dashboard.options(), self.observers.clone())?;
-        log(self.context, "info", "dashboard", &format!("listening at {}", server.url()));
-        Ok(Some(server))
+        let pages = Dashboard::start(self.observers.clone())?;
+        dashboard.listen(self.context, move |request| pages.respond(request)).map(Some)
     }
 }
 

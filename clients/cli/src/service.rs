@@ -53,13 +53,10 @@ pub struct Service {
 
 impl Service {
     pub fn directory(&self) -> Result<PathBuf> {
-        Ok(self
-            .store
-            .clone()
-            .map(Ok)
-            .or_else(|| self.file.as_deref().map(default_store))
-            .transpose()?
-            .unwrap_or_default())
+        match (&self.store, &self.file) {
+            (None, Some(file)) => Ok(default_store(file)?),
+            (store, _) => Ok(store.clone().unwrap_or_default()),
+        }
     }
 
     /// Returns the settings for one file of the pattern.
@@ -88,13 +85,7 @@ impl Service {
     /// Returns `None` unless the store follows a file and has a bucket.
     pub fn rebuilder(&self, context: &Context) -> Result<Option<Rebuilder>> {
         let Some((file, source)) = self.file.clone().zip(self.remote.clone()) else { return Ok(None) };
-        let restore = Restore {
-            source,
-            target: self.directory()?,
-            at: None,
-            if_missing: false,
-            options: self.remote_options.clone(),
-        };
+        let restore = Restore::newest(source, self.directory()?, self.remote_options.clone());
         Ok(Some(Rebuilder::new(context, file, restore, self.rebuild)))
     }
 
@@ -152,9 +143,7 @@ impl Service {
             node.insert("bucket".into(), json!([url, options_text(self.remote_options.as_ref()).unwrap_or_default()]));
         }
         let arguments = (options_text(Some(&node)), context.database(&self.directory()?).uri(None, None));
-        Session::without_store(&Context { keyfile: None, ..*context })?
-            .value("SELECT maniac_cluster_start(?, ?)", arguments)
-            .map(drop)
+        Session::without_key()?.value("SELECT maniac_cluster_start(?, ?)", arguments).map(drop)
     }
 
     /// Sets the retention.

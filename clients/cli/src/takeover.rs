@@ -14,7 +14,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use crate::args::Restore;
-use crate::context::{Context, Session, utf8};
+use crate::context::{Context, Session, read_key, utf8};
 use crate::failure::{Failure, Result, at_path};
 use crate::ownership::{Comparison, Lease, Ownership, POLL_INTERVAL};
 use crate::rebuild::Rebuilder;
@@ -47,7 +47,7 @@ impl Takeover {
             );
             return Err(Failure::new(Kind::Input, message));
         }
-        let context = Context { keyfile: service.keyfile.clone().or(context.keyfile.clone()), ..*context };
+        let context = context.with_key(service.keyfile.as_ref());
         let file = service.file.clone().map(|file| file.canonicalize().unwrap_or(file));
         let rebuilder = service.rebuilder(&context)?.map(RefCell::new);
         Ok(service.ownership(&context)?.map(|ownership| Takeover { ownership, context, file, rebuilder }))
@@ -101,7 +101,7 @@ impl Takeover {
 
     /// Makes a request, which fails with `Unavailable` after the timeout.
     fn within<T>(&self, timeout: Duration, request: impl FnOnce(&Session) -> Result<T>) -> Result<T> {
-        let request = || request(&Session::without_store(&Context { keyfile: None, ..self.context })?);
+        let request = || request(&Session::without_key()?);
         match Stop::current().with_timeout(timeout, request)? {
             Err(failure) if failure.is(Kind::Interrupted) => {
                 signals::check().and(Err(Failure::new(Kind::Unavailable, "the bucket does not answer")))
@@ -181,10 +181,7 @@ impl Takeover {
     fn stage(&self) -> Result<Staging> {
         let Ownership { url, options, store, .. } = &self.ownership;
         let options = options.as_deref().and_then(|options| serde_json::from_str(options).ok());
-        stage_store(
-            &self.context,
-            &Restore { source: url.clone(), target: store.clone(), at: None, if_missing: false, options },
-        )
+        stage_store(&self.context, &Restore::newest(url.clone(), store.clone(), options))
     }
 
     /// Fails if a successor would miss this instance's last commits.
@@ -194,7 +191,7 @@ impl Takeover {
         if !self.has_store() {
             return Ok(());
         }
-        let store = Session::new(self.context.database(&self.ownership.store).read(None, None)?);
+        let store = self.context.read_store(&self.ownership.store)?;
         store.value(ERRORS, [])?.as_str().map_or(Ok(()), |error| Err(Failure::new(Kind::Busy, error)))
     }
 
@@ -272,7 +269,7 @@ impl Takeover {
             staging => staging?,
         };
         let new = staging.path(STORE);
-        let version = Session::new(self.context.database(&new).read(None, None)?).value("SELECT maniac_head()", [])?;
+        let version = self.context.read_store(&new)?.head()?;
         self.log("info", &format!("restored version {version}"));
         if let Some(file) = self.file.as_ref().filter(|_| self.has_store()) {
             // The file goes first, because without its WAL it would look like a change.
@@ -289,9 +286,8 @@ impl Takeover {
     /// Returns true if the store cannot continue the prefix, and the bucket has all local commits.
     fn is_superseded(&self) -> Result<bool> {
         let store = self.open()?;
-        let before = store.value("SELECT maniac_head()", [])?;
-        let recorded =
-            self.existing_file().map(|file| store.value("SELECT maniac_follow(?)", [utf8(file)?])).transpose();
+        let before = store.head()?;
+        let recorded = self.existing_file().map(|file| store.follow(file)).transpose();
         let comparison = self.ownership.compare(&store)?;
         let continues = matches!(comparison, Comparison::Equal | Comparison::Ahead);
         let recorded = match recorded {
@@ -326,7 +322,7 @@ impl Takeover {
     fn write_file(&self) -> Result {
         let is_needed = self.existing_file().is_none() && self.has_store();
         let Some(file) = self.file.as_ref().filter(|_| is_needed) else { return Ok(()) };
-        if self.open()?.value("SELECT maniac_head()", [])? == 0 {
+        if self.open()?.head()? == 0 {
             return Ok(());
         }
         remove_durably(file)?;
@@ -341,15 +337,10 @@ impl Takeover {
     }
 
     fn key_id(&self, session: &Session) -> Result<Value> {
-        let read = |path: &Path| {
-            fs::read(path).map_err(|error| {
-                Failure::new(Kind::Input, format!("cannot read the key file {}: {error}", path.display()))
-            })
-        };
         let key = match (&self.context.keyfile, env::var_os("MANIAC_KEY"), env::var_os("MANIAC_KEYFILE")) {
-            (Some(path), ..) => read(path)?,
+            (Some(path), ..) => read_key(path)?,
             (_, Some(key), _) => key.into_encoded_bytes(),
-            (.., Some(path)) => read(path.as_ref())?,
+            (.., Some(path)) => read_key(path.as_ref())?,
             _ => return Ok(Value::Null),
         };
         let id = session.value("SELECT maniac_key(?)", [key])?;
@@ -369,7 +360,7 @@ impl Takeover {
     }
 
     fn open(&self) -> Result<Session> {
-        Ok(Session::new(self.context.database(&self.ownership.store).branch("main")?))
+        self.context.open_store(&self.ownership.store)
     }
 
     /// Without a file, a corrupt store may have the only copy of the last commits.

@@ -37,8 +37,8 @@ pub fn committed_version(session: &Session, source: &str) -> Result<Value> {
         "{source} has no transaction up to this version. The first copy of a large file is version 2: \
          choose a later version, or wait for the first backup to finish"
     );
-    let version = session.value("SELECT maniac_head()", [])?;
-    if version == 0 { Err(Failure::new(Kind::NotFound, message)) } else { Ok(version) }
+    let version = session.head()?;
+    if version == 0 { Err(Failure::new(Kind::NotFound, message)) } else { Ok(version.into()) }
 }
 
 pub fn export(context: &Context, args: &Export) -> Result {
@@ -59,7 +59,7 @@ pub fn backup(context: &Context, args: &Backup) -> Result {
     }
     let beside = default_store(&args.store)?;
     if args.store.is_file() && !beside.exists() {
-        context.create_for(&args.store, &beside)?.value("SELECT maniac_follow(?)", [utf8(&args.store)?])?;
+        context.create_for(&args.store, &beside)?.follow(&args.store)?;
     }
     let session = context.open(&args.store, &Selection::default())?;
     let version = match is_url(&args.destination) {

@@ -61,7 +61,7 @@ fn open(context: &Context, Query { store: path, branch, mirror: name, no_wait, .
             if path.is_file() {
                 let keyfile = context.keyfile.clone().or(mirror.label.keyfile.clone());
                 let store = context.database(&mirror.label.store).with_keyfile(keyfile);
-                Session::new(store.branch("main")?).value("SELECT maniac_follow(?)", [utf8(path)?])?;
+                Session::new(store.branch("main")?).follow(path)?;
             }
             mirror.wait().map(|()| mirror)
         }

@@ -24,10 +24,10 @@ pub struct Lines {
     path: PathBuf,
     buffer: String,
     /// Present if the file is a regular one, and so can be rotated.
-    source: Option<Source>,
+    rotation: Option<Rotation>,
 }
 
-struct Source {
+struct Rotation {
     name: String,
     store: PathBuf,
     /// `None` if the path names a descriptor, as `/dev/stdout` does.
@@ -37,7 +37,7 @@ struct Source {
 impl Lines {
     pub fn stdout() -> Result<Lines> {
         let file = io::stdout().as_fd().try_clone_to_owned()?.into();
-        Ok(Lines { file, path: "standard output".into(), buffer: String::new(), source: None })
+        Ok(Lines { file, path: "standard output".into(), buffer: String::new(), rotation: None })
     }
 
     /// Locks the file, and removes the incomplete line that a killed publisher may have left. The
@@ -49,7 +49,7 @@ impl Lines {
 
     /// Continues in a new file if this one has been renamed or deleted.
     fn reopen_if_rotated(&mut self) -> Result {
-        if let Some(Source { name, store, record }) = self.source.take_if(|_| !is_at(&self.file, &self.path)) {
+        if let Some(Rotation { name, store, record }) = self.rotation.take_if(|_| !is_at(&self.file, &self.path)) {
             *self = Lines::open_file(&self.path, &name, &store, record.filter(PositionFile::exists))?.0;
         }
         Ok(())
@@ -67,7 +67,7 @@ impl Lines {
         // The events of an encrypted or private store are plain text.
         let file = OpenOptions::new().read(is_regular).append(true).create(true).mode(0o600).open(path);
         let mut lines =
-            Lines { file: file.map_err(at_path(path))?, path: path.to_owned(), buffer: String::new(), source: None };
+            Lines { file: file.map_err(at_path(path))?, path: path.to_owned(), buffer: String::new(), rotation: None };
         if !is_regular {
             return Ok((lines, SinkState::Empty));
         }
@@ -93,7 +93,7 @@ impl Lines {
                 (_, None) => record.write(name, "")?,
             }
         }
-        lines.source = Some(Source { name: name.to_owned(), store: store.to_owned(), record });
+        lines.rotation = Some(Rotation { name: name.to_owned(), store: store.to_owned(), record });
         Ok((lines, state))
     }
 
@@ -152,7 +152,7 @@ impl Sink for Lines {
             self.buffer.extend([BEFORE_POSITION, position, LINE_END]);
         }
         let written = self.file.write_all(self.buffer.as_bytes()).map_err(at_path(&self.path));
-        let Some(Source { name, record: Some(record), .. }) = &self.source else { return written };
+        let Some(Rotation { name, record: Some(record), .. }) = &self.rotation else { return written };
         // After a power failure, an empty file would count as rotated, and its events be skipped.
         if self.file.metadata().map_err(at_path(&self.path))?.len() <= self.buffer.len() as u64 {
             self.file.sync_data().map_err(at_path(&self.path))?;

@@ -48,7 +48,7 @@ impl<'a> Publisher<'a> {
     pub fn open(context: &Context, args: &'a Publish, progress: Progress, position: Option<String>) -> Result<Self> {
         let session = context.open(&args.store, &Selection { branch: args.branch.clone(), at: None })?;
         if args.store.is_file() && args.branch.as_ref().is_none_or(|branch| branch == "main") {
-            session.value("SELECT maniac_follow(?)", [utf8(&args.store)?])?;
+            session.follow(&args.store)?;
         }
         let tables = (!args.tables.is_empty()).then(|| json!(args.tables).to_string());
         // The first event is on the topic NAME.transaction. Reading it also checks the name.
@@ -139,7 +139,7 @@ impl<'a> Publisher<'a> {
         let Publisher { args, session, name, tables, mode, position, version, progress, is_fenced, .. } = self;
         let explain = |error| session.explain(error);
         if *version == 0 {
-            *version = session.value("SELECT maniac_head()", [])?.as_i64().unwrap_or(0);
+            *version = session.head()?;
         }
         let mut statement = session.connection().prepare_cached(EVENTS).map_err(explain)?;
         // A position knows its format, unlike the version, time or tag that `--after` may give.

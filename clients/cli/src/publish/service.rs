@@ -83,7 +83,7 @@ pub struct PublishService {
 
 impl PublishService {
     pub fn new(context: &Context, config: PublishConfig) -> PublishService {
-        let context = Context { keyfile: config.args.keyfile.clone().or(context.keyfile.clone()), ..*context };
+        let context = context.with_key(config.args.keyfile.as_ref());
         PublishService {
             progress: Progress::new(&context, Some(config.label.clone())),
             config,
@@ -93,9 +93,7 @@ impl PublishService {
     }
 
     fn has_commit(&self) -> Result<bool> {
-        Ok(Session::new(self.context.locate(&self.config.args.store)?.read(None, None)?)
-            .value("SELECT maniac_head()", [])?
-            != 0)
+        Ok(Session::new(self.context.locate(&self.config.args.store)?.read(None, None)?).head()? != 0)
     }
 
     /// Returns the age of the first version after `version`, or 0 if there is none.

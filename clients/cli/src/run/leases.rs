@@ -18,7 +18,7 @@ pub struct Leases {
 
 impl Leases {
     pub fn new(context: &Context) -> Leases {
-        Leases { context: Context { keyfile: None, ..*context }, all: Mutex::default(), loss: OnceLock::new() }
+        Leases { context: context.clone(), all: Mutex::default(), loss: OnceLock::new() }
     }
 
     /// Performs an action of `_maniac_remote_lease` for a worker.
@@ -35,7 +35,7 @@ impl Leases {
         if action == "release" {
             self.loss.get_or_init(|| ownership.loss("another instance"));
         }
-        ownership.lease(&Session::without_store(&self.context)?, action)
+        ownership.lease(&Session::without_key()?, action)
     }
 
     /// Returns a prefix and the instance that asks for its handover. Fails if a prefix is lost.

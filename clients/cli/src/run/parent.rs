@@ -47,7 +47,7 @@ struct Parent<'a> {
 
 impl Parent<'_> {
     fn run(mut self, args: &Run) -> Result<u8> {
-        let session = Session::without_store(&Context { keyfile: None, ..*self.context })?;
+        let session = Session::without_key()?;
         let config = self.assignment.config(args)?;
         check_program(args.command[0].as_ref())?;
         match self.dashboard.listen(self.context, &config) {

@@ -13,7 +13,6 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::link::{Link, ToWorker};
-use crate::service_log::log;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -38,10 +37,7 @@ impl DashboardProxy {
                 None => Response::text(503, "the services are starting"),
             }
         };
-        let server = Server::start(&dashboard.options(), respond)
-            .map_err(|error| Failure::new(error.kind, format!("[dashboard]: {error}")))?;
-        log(context, "info", "dashboard", &format!("listening at {}", server.url()));
-        self.server = Some(server);
+        self.server = Some(dashboard.listen(context, respond)?);
         Ok(())
     }
 

@@ -75,7 +75,7 @@ impl Worker {
 
     /// Returns true if a database starts without an answer from its bucket.
     fn prepare(&self, config: &Config, args: &Run) -> Result<bool> {
-        let session = Session::without_store(&Context { keyfile: None, ..self.context })?;
+        let session = Session::without_key()?;
         let (all, mut online) = (self.takeovers(config)?, Vec::new());
         for takeover in &all {
             if takeover.probe(&session, args.start_offline)? {

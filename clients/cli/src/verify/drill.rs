@@ -70,8 +70,7 @@ impl<'a> Drill<'a> {
         for service in databases(config) {
             self.attempt(|drill| {
                 let service = service?;
-                let keyfile = service.keyfile.clone().or(context.keyfile.clone());
-                let is_uploaded = drill.store(&Context { keyfile, ..context.clone() }, &service.directory()?)?;
+                let is_uploaded = drill.store(&context.with_key(service.keyfile.as_ref()), &service.directory()?)?;
                 match service.remote.filter(|_| !is_uploaded) {
                     Some(url) => Err(Failure::new(FailureKind::Problem, format!("nothing is uploaded to {url} yet"))),
                     None => Ok(()),
