@@ -93,10 +93,10 @@ pub struct Consumer {
     entry: Option<Entry>,
     /// The number of the entry's unreadable tables that have been reported.
     reported: usize,
-    transaction: maniac_transaction,
+    transaction: Option<maniac_transaction>,
     unreadable: Option<CString>,
     texts: [Option<CString>; 5],
-    change: maniac_change,
+    change: Option<maniac_change>,
 }
 
 impl Consumer {
@@ -201,25 +201,10 @@ pub unsafe extern "C" fn maniac_open(
             inner,
             entry: None,
             reported: 0,
-            transaction: maniac_transaction {
-                version: 0,
-                time_ms: 0,
-                changeset: ptr::null(),
-                changeset_len: 0,
-                schema: ptr::null(),
-                schema_len: 0,
-                unreadable: ptr::null(),
-            },
+            transaction: None,
             unreadable: None,
             texts: [const { None }; 5],
-            change: maniac_change {
-                op: maniac_op::MANIAC_INSERT,
-                table: ptr::null(),
-                key: ptr::null(),
-                old_values: ptr::null(),
-                new_values: ptr::null(),
-                shadow_of: ptr::null(),
-            },
+            change: None,
         });
         // SAFETY: `out` is not null, and the caller guarantees that it is valid.
         unsafe { *out = Box::into_raw(opened) };
@@ -262,7 +247,7 @@ pub unsafe extern "C" fn maniac_next_transaction(
         consumer.reported = 0;
         let reasons: Vec<&str> = entry.unreadable.iter().map(|unreadable| unreadable.reason.as_str()).collect();
         consumer.unreadable = (!reasons.is_empty()).then(|| c_text(reasons.join("; ")));
-        consumer.transaction = maniac_transaction {
+        let transaction = maniac_transaction {
             version: entry.version.0,
             time_ms: entry.time_ms,
             changeset: entry.changeset.as_ptr(),
@@ -272,7 +257,7 @@ pub unsafe extern "C" fn maniac_next_transaction(
             unreadable: consumer.unreadable.as_ref().map_or(ptr::null(), |text| text.as_ptr()),
         };
         // SAFETY: `out` is not null, and the caller guarantees that it is valid.
-        unsafe { *out = &raw const consumer.transaction };
+        unsafe { *out = consumer.transaction.insert(transaction) };
         Ok(maniac_status::MANIAC_OK)
     })
 }
@@ -303,10 +288,10 @@ pub unsafe extern "C" fn maniac_next_change(consumer: *mut Consumer, out: *mut *
         };
         consumer.texts = texts.map(|text| text.map(c_text));
         let at = |n: usize| consumer.texts[n].as_ref().map_or(ptr::null(), |text| text.as_ptr());
-        consumer.change =
+        let change =
             maniac_change { op, table: at(0), key: at(1), old_values: at(2), new_values: at(3), shadow_of: at(4) };
         // SAFETY: `out` is not null, and the caller guarantees that it is valid.
-        unsafe { *out = &raw const consumer.change };
+        unsafe { *out = consumer.change.insert(change) };
         Ok(maniac_status::MANIAC_OK)
     })
 }

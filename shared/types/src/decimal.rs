@@ -101,7 +101,7 @@ impl Decimal {
 
 /// The fast path of `unscaled`, for the common case of a REAL that is the nearest double to a
 /// decimal of at most 15 digits.
-pub fn plain_unscaled(number: f64, width: u8, scale: u8) -> Option<i64> {
+pub(crate) fn plain_unscaled(number: f64, width: u8, scale: u8) -> Option<i64> {
     let power = *EXACT_POWERS.get(usize::from(scale))?;
     let unscaled = (number * power).round();
     let fits = unscaled.abs() < EXACT_POWERS[usize::from(width).min(DISPLAYED_DIGITS)] && unscaled / power == number;

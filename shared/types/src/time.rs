@@ -133,14 +133,14 @@ pub fn timestamp_of_number(number: f64) -> Option<i64> {
 
 /// Converts seconds since 2001-01-01 UTC to microseconds since 1970. The range includes
 /// `NSDate.distantPast`, which is two days before the year 1.
-pub fn timestamp_of_core_data(seconds: f64) -> Option<i64> {
+pub(crate) fn timestamp_of_core_data(seconds: f64) -> Option<i64> {
     const EPOCH_MICROS: i64 = 978_307_200_000_000;
     let micros = ((seconds * 1e6).round() as i64).checked_add(EPOCH_MICROS)?;
     (YEAR_1 - 2..YEAR_10000).contains(&micros.div_euclid(MICROS_PER_DAY)).then_some(micros)
 }
 
 /// Like `timestamp_of_number`, in days. Returns `None` unless the time is midnight.
-pub fn date_of_number(number: f64) -> Option<i64> {
+pub(crate) fn date_of_number(number: f64) -> Option<i64> {
     let micros = timestamp_of_number(number)?;
     (micros % MICROS_PER_DAY == 0).then_some(micros / MICROS_PER_DAY)
 }
