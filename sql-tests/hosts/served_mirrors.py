@@ -239,19 +239,6 @@ def tenants():
 
 
 def settings():
-    quack = f"quack = {{ token_file = '{token_file()}' }}\n"
-    for text, reason in [
-        ("[[mirror]]", "either `file`"),
-        ("[[mirror]]\nfile = 'other.db'", "no [[database]]"),
-        (MIRROR * 2, "same `name`"),
-        (MIRROR + "options = { mod = 1 }", "`mod`"),
-        (MIRROR + "options = { hot_for = '1 day' }", "need a `lake`"),
-        (MIRROR + "quack = {}", "token_file"),
-        (MIRROR + "quack = { token_file = '/dev/null' }", "at least 16"),
-        (MIRROR + quack + "lake = 'a'", "access to files"),
-    ]:
-        configure(DATABASE + text)
-        assert reason in maniac("serve", CONFIG, "--check", code=1), text
     parameters = duckdb("SELECT 1")("SELECT parameters FROM maniac_functions() WHERE name LIKE 'maniac_attach%'")
     for name in set(re.findall(r"(\w+) :=", str(parameters))) - {"schema", "lake", "database", "branch", "keyfile", "config", "store_dir", "base_mirror"}:
         configure(f"{DATABASE}{MIRROR}options = {{ {name} = 0.5 }}")

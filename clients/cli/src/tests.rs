@@ -72,3 +72,33 @@ fn a_configuration_is_checked_and_its_paths_start_beside_it() {
     assert_eq!((service.store, service.keyfile), (Some(directory.path().join("a")), Some("/k".into())));
     assert_eq!(json!(service.cluster), json!({"tls_ca": directory.path().join("ca"), "listen": "x"}));
 }
+
+#[test]
+fn mirrors_and_publishers_are_checked() {
+    const MIRROR: &str = "[[mirror]]\nfile = 'app.db'\n";
+    const PUBLISH: &str = "[[publish]]\nfile = 'app.db'\nurl = 'events'\n";
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("token"), "0123456789abcdef").unwrap();
+    let parse = |section: &str, settings: &str| {
+        let text = format!("[[database]]\nfile = 'app.db'\nstore = 'store'\n{section}{settings}");
+        Config::parse(&directory.path().join("maniac.toml"), &text)
+    };
+    for (section, settings, reason) in [
+        ("[[mirror]]\n", "", "either `file`"),
+        ("[[mirror]]\n", "file = 'other.db'", "no [[database]]"),
+        (MIRROR, MIRROR, "same `name`"),
+        (MIRROR, "options = { mod = 1 }", "`mod`"),
+        (MIRROR, "options = { hot_for = '1 day' }", "need a `lake`"),
+        (MIRROR, "quack = {}", "token_file"),
+        (MIRROR, "quack = { token_file = '/dev/null' }", "at least 16"),
+        (MIRROR, "quack = { token_file = 'token' }\nlake = 'a'", "access to files"),
+        (PUBLISH, PUBLISH, "repeats an earlier one"),
+        (PUBLISH, "snapshot = 'never'", "as its `snapshot`"),
+        (PUBLISH, "once = true", "unknown field `once`"),
+    ] {
+        let failure = parse(section, settings).err().expect(reason);
+        assert!(failure.message.contains(reason), "{failure}");
+    }
+    let args = parse(PUBLISH, "keyfile = '/k'").unwrap().publish.remove(0).args;
+    assert_eq!((args.store, args.keyfile), (directory.path().join("store"), Some("/k".into())));
+}
