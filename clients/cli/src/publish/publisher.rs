@@ -11,7 +11,7 @@ use super::destination::Destination;
 use super::progress::Progress;
 use super::sink::{Event, Sink, SinkState};
 use crate::args::{Publish, Selection};
-use crate::context::{Context, Session, utf8};
+use crate::context::{Context, Session};
 use crate::failure::{Failure, Result};
 use crate::signals;
 
