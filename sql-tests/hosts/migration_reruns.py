@@ -74,7 +74,7 @@ def reruns():
         db.close()
 
 
-def a_release_runs_again():
+def an_upgrade_runs_again():
     db = create("s")
     before = call(db, "head")
     for expected in ["runs", "skips"] * 2:

@@ -69,7 +69,7 @@ class Simulation:
     def __init__(self, seed):
         self.rng, self.key = random.Random(seed), KEYS[seed % len(KEYS)]
         self.clock, self.written, self.deleted, self.views = 0, set(), set(), collections.Counter()
-        self.has_integer_keys, self.origin_release = "INTEGER" in self.key, 0
+        self.has_integer_keys, self.origin_version = "INTEGER" in self.key, 0
 
     def sql(self, template):
         return template.format(key=self.key, type=self.key.split()[0])
@@ -89,11 +89,11 @@ class Device:
         self.db, self.policy = open_store(name), self.rng.choice(["ours", "theirs"])
         self.db.execute("PRAGMA foreign_keys = ON")
 
-    def release(self):
+    def version(self):
         return value(self.db, "SELECT count(*) FROM schema_migrations")
 
-    def upgrade(self, release):
-        for number in range(self.release(), release):
+    def upgrade(self, version):
+        for number in range(self.version(), version):
             self.db.executescript(f"""PRAGMA foreign_keys = OFF; BEGIN; {self.simulation.sql(UPGRADES[number])};
                 INSERT INTO schema_migrations VALUES ({number + 1}, {self.simulation.clock}); COMMIT;
                 PRAGMA foreign_keys = ON""")
@@ -122,7 +122,7 @@ class Device:
         elif note is None or action < 3:
             name = simulation.word("n")
             run("INSERT INTO notes(id, name, folder, updated_at) VALUES (?, ?, ?, ?)", [simulation.new_id(), name, folder, simulation.clock])
-            if self.release():
+            if self.version():
                 run("UPDATE notes SET slug = upper(name) WHERE name = ?", [name])
         elif action < 7:
             column = rng.choice(["title", "body"])
@@ -131,7 +131,7 @@ class Device:
             run("UPDATE notes SET views = views + 1 WHERE id = ?", [note])
             simulation.views[name] += 1
         elif action < 11:
-            minute = 60 if self.release() >= 2 else 1
+            minute = 60 if self.version() >= 2 else 1
             run("INSERT INTO comments VALUES (?, ?, ?, ?)", [simulation.new_id(), note, simulation.word(name + "e"), minute])
         elif action < 13:
             tag = f"t{simulation.clock // 30 + rng.randrange(2)}"
@@ -150,8 +150,8 @@ class Device:
             self.delete("DELETE FROM tags WHERE id = ?", self.pick("tags")[0])
 
     def sync(self):
-        """Only another release than the origin's may stop a pull. A listed counter is recomputed."""
-        before, may_wait = call(self.db, "head"), self.release() != self.simulation.origin_release
+        """Only another schema than the origin's may stop a pull. A listed counter is recomputed."""
+        before, may_wait = call(self.db, "head"), self.version() != self.simulation.origin_version
         try:
             call(self.db, "pull", self.policy)
         except sqlite3.Error as error:
@@ -161,21 +161,21 @@ class Device:
             if rows(self.db, "SELECT 1 FROM maniac_conflicts WHERE kind = 'counter' AND key ->> 'name' = 'note_count'"):
                 self.db.execute("UPDATE folders SET note_count = (SELECT count(*) FROM notes WHERE folder = folders.id)")
             call(self.db, "push")
-            self.simulation.origin_release = self.release()
+            self.simulation.origin_version = self.version()
         self.check()
 
     def check(self):
-        release = self.release()
+        version = self.version()
         violations = [
             "PRAGMA foreign_key_check",
-            "SELECT * FROM notes WHERE starts > ends" + (" OR slug IS NOT upper(name)" if release else ""),
+            "SELECT * FROM notes WHERE starts > ends" + (" OR slug IS NOT upper(name)" if version else ""),
             "SELECT * FROM folders WHERE (id, note_count) NOT IN (SELECT folder, count(*) FROM notes GROUP BY 1)"
             " AND (note_count OR id IN (SELECT folder FROM notes))",
             "SELECT * FROM comments JOIN notes n ON n.id = note WHERE word NOT LIKE name || 'e%'",
             "SELECT * FROM note_tags JOIN notes n ON n.id = note JOIN tags t ON t.id = tag"
             " WHERE word NOT LIKE n.name || 'e%' OR t.name != tag_name",
             "SELECT * FROM notes WHERE replace(title || body, name || 'e', '') LIKE '%n%'",
-            f"SELECT * FROM comments WHERE {'seconds' if release == 3 else 'duration'} != {60 if release >= 2 else 1}",
+            f"SELECT * FROM comments WHERE {'seconds' if version == 3 else 'duration'} != {60 if version >= 2 else 1}",
             "INSERT INTO search(search, rank) VALUES ('integrity-check', 1)",
         ]
         for query in violations:
@@ -204,7 +204,7 @@ def check_result(simulation, devices):
     lost = words([conflict[1] for conflict in conflicts])
     assert not (missing := simulation.written - words(content) - simulation.deleted - lost), missing
     for device in devices:
-        assert device.content() == content and device.release() == len(UPGRADES)
+        assert device.content() == content and device.version() == len(UPGRADES)
         assert value(device.db, "PRAGMA integrity_check") == "ok"
         assert_sound(device.db)
     # Where SQLite reuses ids, two devices that keep a deleted note each keep their own copy.

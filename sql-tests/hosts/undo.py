@@ -34,7 +34,7 @@ CREATE TRIGGER opened AFTER INSERT ON issue BEGIN
 CREATE TRIGGER closed AFTER DELETE ON issue BEGIN
     UPDATE project SET issues = issues - 1 WHERE id = old.project; INSERT INTO audit VALUES ('closed ' || old.id); END;
 """
-# The triggers of `rebuilt` use SELECT, so a repair does not run them.
+# The triggers of `rebuilt` use SELECT, so an undo does not run them.
 INDEXES = {"own": "", "external": ", content=issue, content_rowid=id", "rebuilt": ", content=issue, content_rowid=id", "bare": ", content=''"}
 COUNTER = "--rule", "project.issues=sum"
 

@@ -1,6 +1,6 @@
 //! Tests each stage of a merge or an undo with a table of cases, and all of them with random edits.
 
-use maniac_merge::{Conflict, MergeError, Merged, Repair};
+use maniac_merge::{Conflict, MergeError, Merged, Undo};
 use maniac_system_sqlite::rows;
 use rusqlite::Connection;
 use tempfile::TempDir;
@@ -30,7 +30,7 @@ fn check(is_undo: bool, setup: &str, cases: &[Case<'_>]) {
             let range = format!("{start}..{}", main.head().unwrap().version());
             open(&folder, "s", if is_undo { "main" } else { "b" }, &format!("PRAGMA foreign_keys = ON; {second}"));
             let run = |words: &str| match is_undo {
-                true => Repair::parse(&main, &serde_json::json!({"revert": range, "on_conflict": words}).to_string())?
+                true => Undo::parse(&main, &serde_json::json!({"revert": range, "on_conflict": words}).to_string())?
                     .apply_to_branch(&db, &main),
                 false => maniac_merge::merge(&db, &main, "b", &options(words)),
             };

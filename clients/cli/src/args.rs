@@ -419,12 +419,12 @@ pub struct Merge {
     #[command(flatten)]
     pub policy: Policy,
     #[command(flatten)]
-    pub repair: Repair,
+    pub undo: Undo,
 }
 
 /// The options of `merge` and `revert`.
 #[derive(clap::Args)]
-pub struct Repair {
+pub struct Undo {
     /// Only report what would happen
     #[arg(long)]
     pub dry_run: bool,
@@ -445,7 +445,7 @@ pub struct Repair {
     pub renumber: bool,
     #[command(flatten)]
     pub renames: Renames,
-    /// Repair even if that seems to have been done before, or if rows have exchanged their ids
+    /// Undo even if that seems to have been done before, or if rows have exchanged their ids
     #[arg(long)]
     pub force: bool,
     /// Accept rows that violate a foreign key, as an application does that does not enforce them
@@ -508,7 +508,7 @@ pub struct Revert {
     #[arg(short, long)]
     pub yes: bool,
     #[command(flatten)]
-    pub repair: Repair,
+    pub undo: Undo,
 }
 
 #[derive(clap::Args)]

@@ -28,7 +28,6 @@ mod output;
 mod ownership;
 mod publish;
 mod rebuild;
-mod repair;
 mod restore;
 mod run;
 mod serve;
@@ -44,6 +43,7 @@ mod terminal;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod undo;
 mod verify;
 
 use std::io::Write;

@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 use maniac_base::Kind;
 use serde_json::{Value, json};
 
-use crate::args::{Merge, Policy, Repair, Reset, Revert};
+use crate::args::{Merge, Policy, Reset, Revert, Undo};
 use crate::conflicts::{Conflicts, list_conflicts};
 use crate::context::{Context, Session};
 use crate::failure::{Failure, FailureKind, Result};
-use crate::{advice, diff_view, extensions, repair};
+use crate::{advice, diff_view, extensions, undo};
 
 /// The JSON summary has all new ids.
 const MAX_LISTED_IDS: usize = 100;
 const REFUSAL: &str = "nothing changed, because of these conflicts";
 
 /// Opens the branch to change. The store of a followed file stands for the file beside it.
-fn open(context: &Context, store: &Path, branch: Option<&str>, flags: &Repair) -> Result<(Session, PathBuf)> {
+fn open(context: &Context, store: &Path, branch: Option<&str>, flags: &Undo) -> Result<(Session, PathBuf)> {
     let (mut session, mut path, beside) = (context.write(store, branch)?, store.to_owned(), store.with_extension(""));
     let is_namesake = |file: String| Path::new(&file).file_name() == beside.file_name();
-    if store.is_dir() && beside.is_file() && repair::followed_file(&session)?.is_some_and(is_namesake) {
+    if store.is_dir() && beside.is_file() && undo::followed_file(&session)?.is_some_and(is_namesake) {
         (session, path) = (context.write(&beside, branch)?, beside);
     }
     extensions::load_everywhere(session.connection(), &flags.load)?;
@@ -27,11 +27,11 @@ fn open(context: &Context, store: &Path, branch: Option<&str>, flags: &Repair) -
 }
 
 pub fn merge(context: &Context, args: &Merge) -> Result {
-    let (flags, done) = (&args.repair, &format!("Merged {}", args.source));
+    let (flags, done) = (&args.undo, &format!("Merged {}", args.source));
     let (session, store) = &open(context, &args.store, args.into.as_deref(), flags)?;
-    if repair::followed_file(session)?.is_some() {
+    if undo::followed_file(session)?.is_some() {
         let request = json!({"merge": args.source});
-        return RepairCommand { context, session, store, flags, request, is_confirmed: false }.run(&args.policy, done);
+        return UndoCommand { context, session, store, flags, request, is_confirmed: false }.run(&args.policy, done);
     } else if flags.sql {
         return Err(Failure::new(FailureKind::Usage, "a merge takes --sql only into a followed file"));
     } else if flags.ignore_foreign_keys {
@@ -72,11 +72,11 @@ fn refuse<T>(context: &Context, session: &Session, failure: Failure, advise: &dy
 }
 
 pub fn revert(context: &Context, args: &Revert) -> Result {
-    let (flags, done) = (&args.repair, &format!("Reverted {}", args.version));
+    let (flags, done) = (&args.undo, &format!("Reverted {}", args.version));
     let (session, store) = &open(context, &args.store, args.branch.as_deref(), flags)?;
-    let is_preview = !flags.sql && (flags.dry_run || !flags.apply && repair::followed_file(session)?.is_some());
+    let is_preview = !flags.sql && (flags.dry_run || !flags.apply && undo::followed_file(session)?.is_some());
     let request = json!({"revert": args.version, "table": args.rows.table, "key": args.rows.key});
-    let command = RepairCommand { context, session, store, flags, request, is_confirmed: args.yes };
+    let command = UndoCommand { context, session, store, flags, request, is_confirmed: args.yes };
     let needs_confirmation = || session.value("SELECT _maniac_needs_confirmation(?)", [command.request(&args.policy)]);
     match command.run(&args.policy, done) {
         // A preview changes nothing, so it only warns of the missing confirmation.
@@ -87,24 +87,24 @@ pub fn revert(context: &Context, args: &Revert) -> Result {
                 true => eprintln!("{}", json!({"warning": message})),
                 false => eprintln!("maniac: warning: {message}"),
             }
-            RepairCommand { is_confirmed: true, ..command }.run(&args.policy, done)
+            UndoCommand { is_confirmed: true, ..command }.run(&args.policy, done)
         }
         outcome => outcome,
     }
 }
 
 /// A revert, or a merge into a followed file.
-struct RepairCommand<'c> {
+struct UndoCommand<'c> {
     context: &'c Context,
     session: &'c Session,
     store: &'c Path,
-    flags: &'c Repair,
+    flags: &'c Undo,
     /// The fields that select the changes.
     request: Value,
     is_confirmed: bool,
 }
 
-impl RepairCommand<'_> {
+impl UndoCommand<'_> {
     fn request(&self, policy: &Policy) -> String {
         let (mut request, flags) = (self.request.clone(), self.flags);
         request["on_conflict"] =
@@ -115,19 +115,19 @@ impl RepairCommand<'_> {
 
     /// Changes a branch at once, and a followed file only with `--apply`.
     fn run(&self, policy: &Policy, done: &str) -> Result {
-        let RepairCommand { context, session, store, flags, .. } = *self;
-        let (request, file) = (self.request(policy), repair::followed_file(session)?);
+        let UndoCommand { context, session, store, flags, .. } = *self;
+        let (request, file) = (self.request(policy), undo::followed_file(session)?);
         if flags.sql {
-            return repair::print_sql(context, session, &request);
+            return undo::print_sql(context, session, &request);
         } else if !flags.dry_run && (flags.apply || file.is_none()) {
-            let client = file.as_ref().map(|_| repair::open_file(context, session, store, flags)).transpose()?;
+            let client = file.as_ref().map(|_| undo::open_file(context, session, store, flags)).transpose()?;
             let client = client.as_ref().unwrap_or(session);
             let summary = client
-                .json("SELECT maniac_repair(?)", [request])
+                .json("SELECT maniac_undo(?)", [request])
                 .or_else(|failure| self.refuse(client, policy, failure))?;
             return report(context, client, done, &summary);
         }
-        diff_view::print(context.output, session, "SELECT * FROM maniac_repair_diff(?)", [request])
+        diff_view::print(context.output, session, "SELECT * FROM maniac_undo_diff(?)", [request])
             .or_else(|failure| self.refuse(session, policy, failure))?;
         print_resolved(context, session)?;
         match file.filter(|_| !flags.dry_run) {
@@ -135,7 +135,7 @@ impl RepairCommand<'_> {
             None => eprintln!("Dry run, nothing changed."),
             Some(file) => {
                 eprintln!("Nothing has changed. Add --apply to make these changes in {file}.");
-                if let Some(risk) = repair::lock_risk(session, &file)? {
+                if let Some(risk) = undo::lock_risk(session, &file)? {
                     eprintln!("{risk}.");
                 }
             }
@@ -146,7 +146,7 @@ impl RepairCommand<'_> {
     /// Fails, after printing the conflicts of `client` and the options that resolve them.
     fn refuse<T>(&self, client: &Session, policy: &Policy, failure: Failure) -> Result<T> {
         let preview = |policy: &Policy| {
-            self.session.records("SELECT 1 FROM maniac_repair_diff(?) LIMIT 1", [self.request(policy)]).map(drop)
+            self.session.records("SELECT 1 FROM maniac_undo_diff(?) LIMIT 1", [self.request(policy)]).map(drop)
         };
         refuse(self.context, client, failure, &|| {
             advice::print(self.session, policy, !self.request["revert"].is_null(), &preview)

@@ -73,9 +73,9 @@ fn random_devices_converge_with_wrong_clocks() {
 }
 
 #[test]
-fn rows_merge_within_one_release() {
+fn rows_merge_within_one_schema_version() {
     run_cases(
-        "releases.py",
+        "schema_versions.py",
         &["same_upgrade", "undecided_upgrades", "orders_of_upgrades", "rules_across_an_upgrade", "bookkeeping"],
     );
 }
@@ -83,7 +83,7 @@ fn rows_merge_within_one_release() {
 #[test]
 fn an_upgrade_loses_nothing_silently() {
     run_cases(
-        "releases.py",
+        "schema_versions.py",
         &["unexplained_differences", "automatic_ids", "lookup_tables", "pruned_history", "branches"],
     );
 }

@@ -55,7 +55,7 @@ fn random_lookups_equal_offline_migrations() {
 
 #[test]
 fn a_script_runs_again_only_after_it_was_undone() {
-    run_cases("migration_reruns.py", &["reruns", "a_release_runs_again"]);
+    run_cases("migration_reruns.py", &["reruns", "an_upgrade_runs_again"]);
 }
 
 #[test]

@@ -122,8 +122,8 @@ impl Conflict {
         Conflict::new(Kind::Broken, "sqlite_schema", object_key(kind, name), Some(reason))
     }
 
-    /// Returns a conflict about a repair as a whole, which no policy resolves.
-    pub(crate) fn of_repair(reason: String) -> Conflict {
+    /// Returns a conflict about an undo as a whole, which no policy resolves.
+    pub(crate) fn of_undo(reason: String) -> Conflict {
         Conflict::new(Kind::Both, "sqlite_schema", object_key("database", "main"), Some(reason))
     }
 

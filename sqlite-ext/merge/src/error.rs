@@ -38,12 +38,12 @@ pub enum MergeError {
     #[error("table {table}: {reason}")]
     TableMismatch { table: String, reason: &'static str },
     /// This SQLite could harm a followed file.
-    #[error("{} was not changed, because {reason}. Run the repair's SQL with the application's own library", file.display())]
+    #[error("{} was not changed, because {reason}. Run the undo's SQL with the application's own library", file.display())]
     UnsafeFile { file: std::path::PathBuf, reason: String },
     /// Rows that have different ids on the two sides cannot be brought under one.
     #[error("nothing changed, because the renumbered rows of {table} cannot be matched: {reason}")]
     UnmatchedRows { table: String, reason: String },
-    /// A clone and its origin have different releases of the schema.
+    /// A clone and its origin have different schema versions.
     #[error("upgrade first: {difference}, so nothing was merged. {remedy}; then pull again")]
     UpgradeFirst { difference: String, remedy: &'static str },
     /// The base of a virtual table cannot be derived.

@@ -28,8 +28,6 @@ mod options;
 mod outcome;
 mod planner;
 mod pull;
-mod release;
-mod repair;
 mod reset;
 mod review;
 mod rules;
@@ -38,6 +36,8 @@ mod search;
 mod sides;
 mod spool;
 mod sync_check;
+mod undo;
+mod upgrade;
 mod virtual_base;
 
 pub use apply::changeset::apply;
@@ -50,11 +50,11 @@ pub use options::Options;
 pub use outcome::{Applied, Merged};
 pub use planner::Renumbered;
 pub use pull::{pull, push, sync};
-pub use repair::file::writable_file;
-pub use repair::request::{Repair, revert};
 pub use reset::reset;
 pub use rules::{Rule, Rules};
 pub use sync_check::{SyncWarning, sync_check};
+pub use undo::file::writable_file;
+pub use undo::request::{Undo, revert};
 
 #[cfg(test)]
 mod tests;

@@ -107,7 +107,7 @@ fn sides<'m>(
     options: &Options,
 ) -> Result<Sides<'m>> {
     if options.scope.is_some() {
-        return Sides::of_repair(source, ours, options);
+        return Sides::of_undo(source, ours, options);
     }
     Sides::of_merge(db, source, ours, options, &|identities, base, nodes, policy| {
         merge_drafts(vfs, options, identities, base, nodes, policy)

@@ -36,7 +36,7 @@ pub struct Options {
     pub(crate) may_repeat: bool,
     /// True if a pull merges different schemas, as a merge of branches does.
     pub(crate) merges_schemas: bool,
-    /// Present for a repair.
+    /// Present for an undo.
     pub(crate) scope: Option<Scope>,
 }
 

@@ -26,7 +26,7 @@ pub struct Applied {
 
 impl Applied {
     pub(crate) fn refuse_empty_undo(&mut self) {
-        self.conflicts.insert(0, Conflict::of_repair("the undo would restore nothing".into()));
+        self.conflicts.insert(0, Conflict::of_undo("the undo would restore nothing".into()));
         self.rolled_back = true;
     }
 
@@ -52,7 +52,7 @@ pub struct Merged {
     /// The changed rows and the conflicts.
     pub applied: Applied,
     /// If the merge was rolled back, the values of `on_conflict` with which it would succeed.
-    /// A repair tries none.
+    /// An undo tries none.
     pub viable_policies: Option<Vec<&'static str>>,
     /// The version of the newest merge base.
     pub ancestor: Version,

@@ -13,10 +13,10 @@ use crate::local_rows::{LocalRows, divergence};
 use crate::merge::merge_rows;
 use crate::options::{Options, Renumbers};
 use crate::outcome::Merged;
-use crate::release::milestones;
 use crate::rules::{Rules, bad_rule};
 use crate::schema_cache::schema_of;
 use crate::sides::Source;
+use crate::upgrade::milestones;
 
 /// A sync pulls this often before it gives up, if other clones keep pushing first.
 const MAX_ATTEMPTS: usize = 5;

@@ -264,7 +264,7 @@ impl Rules {
         Ok(self)
     }
 
-    /// Removes the rules 'local', because a repair stays within one database.
+    /// Removes the rules 'local', because an undo stays within one database.
     pub(crate) fn without_local(mut self) -> Rules {
         self.0.retain(|_, rule| *rule != Rule::Local);
         self

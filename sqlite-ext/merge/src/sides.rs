@@ -1,4 +1,4 @@
-//! Prepares the three versions that a merge or a repair compares, and plans from them.
+//! Prepares the three versions that a merge or an undo compares, and plans from them.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -20,10 +20,10 @@ use crate::matching::{Identities, Matching};
 use crate::options::{Options, Renumbers};
 use crate::outcome::Merged;
 use crate::planner::{Constraints, MergeOptions, MergePlan, merge_plan, undeclared_index, undeclared_indexes};
-use crate::release::{Releases, UpgradeOptions};
-use crate::repair::reused_ids::ReusedIds;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
+use crate::undo::reused_ids::ReusedIds;
+use crate::upgrade::{UpgradeOptions, UpgradeOutcome};
 use crate::virtual_base::{self, Base};
 
 /// The changes that a merge brings into the branch.
@@ -72,10 +72,10 @@ pub struct Sides<'m> {
     constraints: Option<Constraints>,
     /// Present once the three snapshots have been replaced by those in which equal keys mean one row.
     pub matching: Option<Matching>,
-    releases: Releases,
-    /// The ids of a repair's rows that later rows have taken.
+    upgrade: UpgradeOutcome,
+    /// The ids of an undo's rows that later rows have taken.
     pub reused: ReusedIds,
-    /// The plan of a repair under its own policy.
+    /// The plan of an undo under its own policy.
     pub prepared: Option<MergePlan>,
 }
 
@@ -86,8 +86,8 @@ impl<'m> Sides<'m> {
         ours: Snapshot,
         options: &Options,
     ) -> Sides<'m> {
-        let ((constraints, matching, releases, reused, prepared), options) = (Default::default(), options.clone());
-        Sides { source, bases, ours, theirs, options, constraints, matching, releases, reused, prepared }
+        let ((constraints, matching, upgrade, reused, prepared), options) = (Default::default(), options.clone());
+        Sides { source, bases, ours, theirs, options, constraints, matching, upgrade, reused, prepared }
     }
 
     /// Returns the inputs of a merge or a pull. `db` has the content of `ours`.
@@ -103,8 +103,8 @@ impl<'m> Sides<'m> {
         sides.match_rows(merge).map(|()| sides)
     }
 
-    /// Returns the inputs of a repair with its plan. Its rows get new ids if a rule asks for that.
-    pub fn of_repair(source: Source<'m>, ours: &Snapshot, options: &Options) -> Result<Sides<'m>> {
+    /// Returns the inputs of an undo with its plan. Its rows get new ids if a rule asks for that.
+    pub fn of_undo(source: Source<'m>, ours: &Snapshot, options: &Options) -> Result<Sides<'m>> {
         let mut sides = Sides::new(source, source.resolve(ours)?, ours.clone(), options);
         let mut plan = sides.plan(options.policy, &HashSet::new())?;
         if !plan.reused_ids.is_empty() {
@@ -133,7 +133,7 @@ impl<'m> Sides<'m> {
         Ok(sides)
     }
 
-    /// Reduces the merge bases to one in the release of both sides, and gives each row one id.
+    /// Reduces the merge bases to one in the schema version of both sides, and gives each row one id.
     fn match_rows(&mut self, merge: MergeBasesWith<'_>) -> Result<()> {
         let (snapshots, is_pull) =
             ([&self.bases.newest, &self.ours, &self.theirs], matches!(self.source, Source::Origin));
@@ -145,15 +145,15 @@ impl<'m> Sides<'m> {
         let keeper = if self.ours.branch() == BranchId::MAIN && !is_pull { OURS } else { THEIRS };
         let upgrade =
             UpgradeOptions { policy, rules: &identities.rules, renames: &self.options.renames, is_pull, keeper };
-        self.releases = match is_pull && !self.options.merges_schemas {
-            true => Releases::of_pull(stored, upgrade)?,
-            false => Releases::of_branches(stored, upgrade)?,
+        self.upgrade = match is_pull && !self.options.merges_schemas {
+            true => UpgradeOutcome::of_pull(stored, upgrade)?,
+            false => UpgradeOutcome::of_branches(stored, upgrade)?,
         };
         let nodes = [&self.ours, &self.theirs].map(Node::stored);
         let (mut matching, aligned) =
-            Matching::new(&identities, &base, nodes.each_ref(), keeper, &self.releases.lookup_ids)?;
+            Matching::new(&identities, &base, nodes.each_ref(), keeper, &self.upgrade.lookup_ids)?;
         [self.bases.newest, self.ours, self.theirs] = aligned;
-        if let Some(upgraded) = &self.releases.base {
+        if let Some(upgraded) = &self.upgrade.base {
             // That base has the new names already.
             self.options.renames.clear();
             self.bases.newest = relocated(upgraded, &matching.alignment.base, &identities.rules)?;
@@ -191,7 +191,7 @@ impl<'m> Sides<'m> {
 
     /// Returns the result of a merge that has changed nothing yet.
     pub fn summary(&self) -> Merged {
-        let ancestor = self.releases.upgraded_from.unwrap_or(self.bases.newest.version());
+        let ancestor = self.upgrade.upgraded_from.unwrap_or(self.bases.newest.version());
         Merged { ancestor, source: self.theirs.version(), ..Merged::default() }
     }
 
@@ -213,7 +213,7 @@ impl<'m> Sides<'m> {
             renumber: self.constraints.as_ref(),
             rules: &self.rules(policy)?,
             may_repeat: self.options.may_repeat,
-            is_upgraded: self.releases.base.is_some(),
+            is_upgraded: self.upgrade.base.is_some(),
             scope: self.options.scope.as_ref(),
         };
         let plan_from = |bases: &MergeBases| merge_plan(bases, &self.ours, &self.theirs, options);
@@ -228,8 +228,8 @@ impl<'m> Sides<'m> {
             conflicts.retain(|conflict| plan.schema_conflicts.iter().all(|known| known.key != conflict.key));
             plan.schema_conflicts.extend(conflicts);
         }
-        plan.conflicts.extend(self.releases.conflicts.iter().cloned());
-        plan.source_changed |= self.releases.base.is_some();
+        plan.conflicts.extend(self.upgrade.conflicts.iter().cloned());
+        plan.source_changed |= self.upgrade.base.is_some();
         Ok(plan)
     }
 }

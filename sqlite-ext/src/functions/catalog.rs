@@ -2,8 +2,8 @@
 
 use super::function::{Access, Function};
 use super::{
-    cluster, drill, erase, follow, history, key, merge, migration, process, remote, repair, route, storage, sync,
-    transfer,
+    cluster, drill, erase, follow, history, key, merge, migration, process, remote, route, storage, sync, transfer,
+    undo,
 };
 
 /// Builds a [`Function`] from each description, SQL signature, [`Access`] and implementation.
@@ -75,7 +75,7 @@ pub static FUNCTIONS: &[Function] = functions! {
     maniac_revert(version, [on_conflict]): Write => merge::revert;
 
     /// Undoes versions in this branch or in a followed file, or merges a branch into that file.
-    maniac_repair(request): WriteExternal => repair::repair;
+    maniac_undo(request): WriteExternal => undo::undo;
 
     /// Gives this branch the content of a branch, a tag or its own past, and returns the new
     /// version.
@@ -222,10 +222,10 @@ pub static FUNCTIONS: &[Function] = functions! {
     _maniac_store_of(path, [new]): DirectOnly => follow::store_of;
 
     /// Returns the path of the followed file, and fails if a stock SQLite must not open it.
-    _maniac_writable_file(): DirectOnly => repair::writable_file;
+    _maniac_writable_file(): DirectOnly => undo::writable_file;
 
     /// Returns 1 if a request would undo a resync, and does not confirm that.
-    _maniac_needs_confirmation(request): DirectOnly => repair::needs_confirmation;
+    _maniac_needs_confirmation(request): DirectOnly => undo::needs_confirmation;
 
     /// Uploads the store as a diverged history of a prefix, and returns a JSON summary.
     _maniac_remote_upload_diverged(url, [options]): Write => remote::upload_diverged;

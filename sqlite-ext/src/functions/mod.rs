@@ -15,11 +15,11 @@ mod migration;
 mod process;
 mod progress;
 mod remote;
-mod repair;
 mod route;
 mod storage;
 mod sync;
 mod transfer;
+mod undo;
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! `maniac_repair_diff` and `maniac_repair_sql`: what `maniac_repair` would do.
+//! `maniac_undo_diff` and `maniac_undo_sql`: what `maniac_undo` would do.
 
 use maniac_history::relations::{DIFF, Relation, Rows, Type};
-use maniac_merge::Repair;
+use maniac_merge::Undo;
 use maniac_sqlite_host::Branch;
 
 use super::table_function::{Arguments, TableFunction};
@@ -9,28 +9,24 @@ use crate::connection::StoreVfs;
 use crate::errors::{VfsError, VfsResult};
 use crate::session::Session;
 
-pub const REPAIR_DIFF: TableFunction = TableFunction {
+pub const UNDO_DIFF: TableFunction = TableFunction {
     arguments: &[("request", "TEXT")],
     required: 1,
     is_innocuous: false,
     ..TableFunction::new(
-        Relation {
-            name: "maniac_repair_diff",
-            description: "Lists the changes that maniac_repair would make.",
-            ..DIFF
-        },
+        Relation { name: "maniac_undo_diff", description: "Lists the changes that maniac_undo would make.", ..DIFF },
         |session, arguments| preview(session, arguments, false).map_err(VfsError::with_extension_advice),
     )
 };
 
-pub const REPAIR_SQL: TableFunction = TableFunction {
+pub const UNDO_SQL: TableFunction = TableFunction {
     relation: Relation {
-        name: "maniac_repair_sql",
-        description: "Returns the lines of a script that makes the changes of maniac_repair in any SQLite client.",
+        name: "maniac_undo_sql",
+        description: "Returns the lines of a script that makes the changes of maniac_undo in any SQLite client.",
         columns: &[("sql", Type::Text)],
     },
     rows: |session, arguments| preview(session, arguments, true),
-    ..REPAIR_DIFF
+    ..UNDO_DIFF
 };
 
 fn preview(
@@ -40,8 +36,8 @@ fn preview(
 ) -> VfsResult<Rows> {
     conflicts.clear();
     let branch = Branch { vfs: &StoreVfs, store: database.store().clone(), id: database.branch() };
-    let repair = Repair::parse(&branch, &arguments.text("request")?.unwrap_or_default())?;
-    let (merged, rows) = if is_script { repair.script(&branch.head()?) } else { repair.preview(&branch) }?;
+    let undo = Undo::parse(&branch, &arguments.text("request")?.unwrap_or_default())?;
+    let (merged, rows) = if is_script { undo.script(&branch.head()?) } else { undo.preview(&branch) }?;
     let outcome = merged.outcome();
     *conflicts = merged.applied.conflicts;
     Ok(outcome.map(|_| rows)?)

@@ -1,4 +1,4 @@
-//! Checks only the foreign keys of the rows that a repair changes, so that the check does not hold
+//! Checks only the foreign keys of the rows that an undo changes, so that the check does not hold
 //! the write lock for a scan of their tables. TEMP triggers collect the values to check.
 
 use maniac_sqlite_format::{Affinity, Collation, Column, Generated, Schema, quote_identifier};

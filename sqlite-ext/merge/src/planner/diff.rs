@@ -42,8 +42,8 @@ impl<'s> Diff<'s> {
         Ok(Some(Diff { snapshots, schemas, ours: here, theirs: there, has_schema_changes, also_changed, settings }))
     }
 
-    pub fn empty_plan(&self, rules: &Rules, is_repair: bool) -> MergePlan {
+    pub fn empty_plan(&self, rules: &Rules, is_undo: bool) -> MergePlan {
         let (rules, by_hidden_rowid) = (rules.clone(), self.theirs.sibling());
-        MergePlan { source_changed: true, is_repair, rules, by_hidden_rowid, ..MergePlan::default() }
+        MergePlan { source_changed: true, is_undo, rules, by_hidden_rowid, ..MergePlan::default() }
     }
 }

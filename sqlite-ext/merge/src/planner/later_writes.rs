@@ -1,6 +1,6 @@
-//! Finds later writes to the values that a repair changes.
+//! Finds later writes to the values that an undo changes.
 //!
-//! A three-way merge accepts a value that both sides have changed alike. A repair must not: if a
+//! A three-way merge accepts a value that both sides have changed alike. An undo must not: if a
 //! mistake lowers a count from 5 to 4, and a later insert raises it to 5, the right count is 6.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -38,18 +38,18 @@ pub struct Writes {
     pub amounts: HashMap<(usize, String), Version>,
 }
 
-/// The later writes to the rows that a repair may change.
+/// The later writes to the rows that an undo may change.
 pub struct LaterWrites {
     wanted: KeyFilter,
     pub rows: HashMap<RowId, Writes>,
     pub reused: ReusedKeys,
-    /// The names that renamed tables have in the repair's changes.
+    /// The names that renamed tables have in the undo's changes.
     aliases: HashMap<String, String>,
     /// False while changes are read only for their reused keys.
     records_writes: bool,
-    /// True if the repair changes counters, and a second run must be noticed.
+    /// True if the undo changes counters, and a second run must be noticed.
     records_amounts: bool,
-    /// The schema of the repair's changes.
+    /// The schema of the undo's changes.
     schema: Arc<Schema>,
     /// The tables in which no constraint keeps a second run from restoring the rows again.
     repeatable: HashSet<String>,
@@ -60,7 +60,7 @@ pub struct LaterWrites {
 }
 
 impl LaterWrites {
-    /// Reads the writes from the base to our side, for a repair's changes and increments. They come
+    /// Reads the writes from the base to our side, for an undo's changes and increments. They come
     /// from the log if the scope asks for that and it is retained, and otherwise from the net changes.
     pub fn read(diff: &Diff<'_>, increments: &Spool, scope: &Scope, rules: &Rules) -> Result<Option<LaterWrites>> {
         let Diff { snapshots: [base, ours, theirs], schemas, ours: net, theirs: changes, .. } = diff;

@@ -14,8 +14,8 @@ use super::renames::schema_cookie;
 use super::scan::count_rows;
 use super::written_columns::WrittenColumns;
 use crate::error::MergeError;
-use crate::release::identity::Stamp;
 use crate::rules::Rules;
+use crate::upgrade::schema_version::Stamp;
 
 /// One branch's side of a table.
 #[derive(Clone, Copy)]

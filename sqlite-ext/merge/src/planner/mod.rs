@@ -5,11 +5,11 @@
 //!      O ↙             ↘ T          O, T: differences
 //!     ours               theirs
 //! ```
-//! A merge and a repair call the same `stages`, and add their own steps between them:
+//! A merge and an undo call the same `stages`, and add their own steps between them:
 //!
 //! | stage | result | modules |
 //! |---|---|---|
-//! | 1. Diff | both sides' changes | `diff`; for a repair `scope`, `later_writes`, `overlap` |
+//! | 1. Diff | both sides' changes | `diff`; for an undo `scope`, `later_writes`, `overlap` |
 //! | 2. Match | pairs of tables and columns | `descent`, `renames`, `lineages` |
 //! | 3. Schema | each table's definition | `tables`, `columns`, `schema`, `migrations` |
 //! | 4. Rows | a `MergePlan` | `renumbering`, `moves`, `rows`, `values`, `virtual_tables` |
@@ -91,7 +91,7 @@ pub fn merge_plan(
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
     let plan_from = |base: &Snapshot, options: MergeOptions<'_>| match options.scope {
-        Some(scope) => plan_repair([base, ours, theirs], scope, options),
+        Some(scope) => plan_undo([base, ours, theirs], scope, options),
         None => plan_merge([base, ours, theirs], options),
     };
     bases::plan(bases, options.policy, |base| match plan_from(base, options) {
@@ -129,7 +129,7 @@ fn plan_merge(
 }
 
 /// Plans an undo, or a merge into a followed file.
-fn plan_repair(
+fn plan_undo(
     snapshots @ [base, ours, theirs]: [&Snapshot; 3],
     scope: &Scope,
     options: MergeOptions<'_>,

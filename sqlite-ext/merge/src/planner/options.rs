@@ -26,8 +26,8 @@ pub struct MergeOptions<'o> {
     pub rules: &'o Rules,
     /// True if their changes may include ours, as after a restore, so that a sum could count twice.
     pub may_repeat: bool,
-    /// True if the base has been brought to the release of both sides.
+    /// True if the base has been brought to the schema version of both sides.
     pub is_upgraded: bool,
-    /// Present for a repair.
+    /// Present for an undo.
     pub scope: Option<&'o Scope>,
 }

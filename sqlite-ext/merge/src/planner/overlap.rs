@@ -1,4 +1,4 @@
-//! Decides, column by column, between the changes of a repair and the later writes to their rows.
+//! Decides, column by column, between the changes of an undo and the later writes to their rows.
 
 use std::collections::HashMap;
 
@@ -22,13 +22,13 @@ use crate::number::Number;
 use crate::spool::Spool;
 use crate::sync_check::is_named_as_counter;
 
-/// Compares a repair with the later writes.
+/// Compares an undo with the later writes.
 pub struct Overlap<'o> {
     pub later: &'o LaterWrites,
     pub schemas: &'o Schemas,
     pub policy: Policy,
     pub counters: Counters,
-    /// True if the repair inserts or deletes rows.
+    /// True if the undo inserts or deletes rows.
     pub has_inserts: bool,
     pub omitted: &'o mut Omitted,
     /// It has the rules, and receives the conflicts.
@@ -56,7 +56,7 @@ impl Overlap<'_> {
         self.plan.refusals.extend(repeated.or(later.earlier_undo()).map(|version| {
             let reason =
                 format!("version {version} has made such changes already. If that was no undo, add --force or 'force'");
-            Conflict::of_repair(reason)
+            Conflict::of_undo(reason)
         }));
         Ok(())
     }

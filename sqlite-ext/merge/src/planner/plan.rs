@@ -19,8 +19,8 @@ pub struct MergePlan {
     /// True if the source branch differs from the ancestor.
     pub source_changed: bool,
     /// True for an undo, and for a merge into a followed file.
-    pub is_repair: bool,
-    /// The table and the id of each row that a repair inserts, and whose id a later row has taken.
+    pub is_undo: bool,
+    /// The table and the id of each row that an undo inserts, and whose id a later row has taken.
     pub reused_ids: Vec<(String, i64)>,
     /// The changeset that gives our rows their new ids. It is applied before `statements`.
     pub renumbering: Spool,
@@ -92,7 +92,7 @@ pub struct MergePlan {
     pub overwritten: Vec<String>,
     /// Updates whose new values are added to the current ones.
     pub increments: Spool,
-    /// For a repair, the rowids of the rows that `changes` and that `replayed` insert.
+    /// For an undo, the rowids of the rows that `changes` and that `replayed` insert.
     pub rowids: [Option<Rowids>; 2],
     /// True for a merge of sides with the same constraints, whose violations a policy resolves.
     pub resolves_constraints: bool,
@@ -219,7 +219,7 @@ pub enum IndexStep {
     Reread,
 }
 
-/// The changes that a repair leaves out. All names are in lower case.
+/// The changes that an undo leaves out. All names are in lower case.
 #[derive(Default)]
 pub struct Omitted {
     /// True if only one table or row is selected.

@@ -34,7 +34,7 @@ pub fn incomplete_rows(decisions: &[Decision], plan: &MergePlan) -> Result<Vec<C
                 let reason = Some(format!(
                     "new rows of \"{table}\" lack a value for the NOT NULL column \"{column}\" (give one with the rule \
                      'default'{})",
-                    if plan.is_repair { "" } else { ", or run the same migration on both branches first" }
+                    if plan.is_undo { "" } else { ", or run the same migration on both branches first" }
                 ));
                 let mut declared = plan.tables.table(table).into_iter().flat_map(|table| &table.columns);
                 let is_text = declared.any(|known| known.name == *column && known.affinity == Affinity::Text);

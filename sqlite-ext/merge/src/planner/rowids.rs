@@ -1,4 +1,4 @@
-//! Finds the rowids that rows had in a snapshot, so that a repair can give them back.
+//! Finds the rowids that rows had in a snapshot, so that an undo can give them back.
 //!
 //! A changeset omits a rowid that is not the key, but a full-text or spatial index may refer to it.
 

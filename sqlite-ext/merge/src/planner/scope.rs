@@ -1,4 +1,4 @@
-//! Restricts the changes of a repair to a table or a row, and separates those of counters.
+//! Restricts the changes of an undo to a table or a row, and separates those of counters.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::error::{MergeError, Result};
 use crate::rules::{Rule, Rules};
 use crate::spool::Spool;
 
-/// The choices that distinguish a repair from a merge of two branches.
+/// The choices that distinguish an undo from a merge of two branches.
 #[derive(Clone, Default)]
 pub struct Scope {
     pub table: Option<String>,
@@ -27,7 +27,7 @@ pub struct Scope {
     pub ignores_foreign_keys: bool,
     /// True if restored rows have got new ids, so that a second run would not conflict.
     pub has_new_ids: bool,
-    /// True if the repair runs although it seems to be a repetition, or rows have exchanged ids.
+    /// True if the undo runs although it seems to be a repetition, or rows have exchanged ids.
     pub is_forced: bool,
     /// True if the plan may run much later, so that it should rebuild indexes and not copy them.
     pub is_script: bool,

@@ -77,7 +77,7 @@ impl<'s> Decided<'s> {
             columns_there: WrittenColumns::read(&diff.theirs, &schemas.theirs)?,
             here: &edited(&diff.ours, &schemas.ours) | &local.filled,
             there: &edited(&diff.theirs, &schemas.theirs) | &diff.also_changed,
-            is_repair: plan.is_repair,
+            is_undo: plan.is_undo,
         };
         // Our new rows get the rule 'default' only if they are inserted again.
         let is_theirs_first = |MergedTable { table, from_ours, .. }: &MergedTable| {

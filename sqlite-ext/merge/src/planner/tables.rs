@@ -106,7 +106,7 @@ pub struct Edited {
     pub there: HashSet<String>,
     pub columns_here: WrittenColumns,
     pub columns_there: WrittenColumns,
-    pub is_repair: bool,
+    pub is_undo: bool,
 }
 
 /// Returns the tables with changed rows, including virtual tables whose shadow tables changed.
@@ -152,8 +152,8 @@ pub fn decide(
         let decided = match (here, there) {
             (_, false) => Ok(Decision::ours(lineage)),
             (false, true) => Ok(taken_over(lineage)),
-            // `release` reports a conflict if the two lists of migrations differ.
-            (true, true) if !edited.is_repair && lineage.tables().all(|table| is_bookkeeping(table)) => {
+            // `upgrade` reports a conflict if the two lists of migrations differ.
+            (true, true) if !edited.is_undo && lineage.tables().all(|table| is_bookkeeping(table)) => {
                 Ok(match policy {
                     Policy::Ours => Decision::ours(lineage),
                     Policy::Abort | Policy::Theirs => Decision::theirs(lineage, RowsFrom::Theirs),

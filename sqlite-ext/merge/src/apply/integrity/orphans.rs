@@ -106,8 +106,8 @@ impl<'m> Resolver<'m> {
             return edits.into_values().try_for_each(|edit| self.replace(edit)).map(|()| None);
         }
         let case = Case { orphan, side, parent, changed };
-        // In a repair the policy alone decides, so that 'ours' deletes no later row.
-        match self.plan.is_repair {
+        // In an undo the policy alone decides, so that 'ours' deletes no later row.
+        match self.plan.is_undo {
             false => Ok(Some(case)),
             true if side == self.winner => self.withdraw(&case).map(|()| None),
             true => self.detach(&case.orphan, "is gone").map(|()| None),

@@ -60,7 +60,7 @@ pub struct Merge<'m> {
     pub lineages: &'m mut [Lineage],
     pub decisions: &'m mut [Decision],
     pub plan: &'m mut MergePlan,
-    /// The changes that a repair has left out, so that their indexes do not fit.
+    /// The changes that an undo has left out, so that their indexes do not fit.
     pub omitted: &'m Omitted,
     /// True if resolving conflicts may change rows that neither side has changed.
     pub may_resolve: bool,
@@ -164,7 +164,7 @@ impl Merge<'_> {
         }
     }
 
-    /// Lets a repair run the triggers that maintain an index, instead of rebuilding or merging it.
+    /// Lets an undo run the triggers that maintain an index, instead of rebuilding or merging it.
     /// Returns true if the index needs no other treatment.
     fn leave_to_triggers(&mut self, index: &VirtualTable) -> bool {
         let (name, schema) = (&index.table.name, self.schemas.ours.clone());

@@ -8,7 +8,7 @@ use maniac_sqlite_format::{Schema, SchemaRow, Table, Token, tokens};
 use crate::rules::Rules;
 
 /// Returns the table that `writers`, all triggers that write to `index`, maintain it for. Their
-/// effect must depend only on the changed row, because a repair changes rows in another order.
+/// effect must depend only on the changed row, because an undo changes rows in another order.
 pub fn maintained_table<'s>(writers: &[&'s Arc<SchemaRow>], index: &str) -> Option<&'s str> {
     let (table, mut events) = (&writers.first()?.table_name, HashSet::new());
     for trigger in writers {

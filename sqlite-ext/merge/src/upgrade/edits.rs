@@ -17,7 +17,7 @@ use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
-/// The net change of a row before the last upgrade, under the names of the new release.
+/// The net change of a row before the last upgrade, under the names of the new schema version.
 pub struct Edit {
     /// The row before the first edit, without the values that an upgrade between two edits changed.
     pub before: Option<Values>,
@@ -50,7 +50,7 @@ impl Edit {
 /// The edits of a table, by their encoded keys.
 pub type Edits = BTreeMap<Vec<u8>, Edit>;
 
-/// One side's way from the merge base to the new release.
+/// One side's way from the merge base to the new schema version.
 pub struct Side {
     /// The state at the end of the last upgrade.
     pub snapshot: Snapshot,

@@ -43,7 +43,7 @@ def devices(setup=SETUP):
     return first, clone("b")
 
 
-def release(number, sql):
+def stamped(number, sql):
     return f"BEGIN; {sql}; PRAGMA user_version = {number}; COMMIT;"
 
 
@@ -68,7 +68,7 @@ def assert_refused(db, message):
 
 
 def same_upgrade():
-    scripts = [(release(2, sql), *rest) for sql, *rest in UPGRADES]
+    scripts = [(stamped(2, sql), *rest) for sql, *rest in UPGRADES]
     scripts += [(f"{sql}; PRAGMA user_version = 2;", *rest) for sql, *rest in UPGRADES[1:3]]
     scripts += [(f"{sql};", *rest) for sql, *rest in UPGRADES[1:3]]
     for (upgrade, column, query), edits in itertools.product(scripts, [EDITS, EDITS[::-1]]):
@@ -86,15 +86,15 @@ def same_upgrade():
 def undecided_upgrades():
     """Each upgrade is a conflict. It merges with the options, and the corrections of what is listed."""
     for upgrade, reason, options, correction, query in [
-        (release(2, REBUILD), "different results", ["abort", '{"item.price": "cents"}'], "", "* FROM item"),
-        (release(2, "ALTER TABLE item RENAME price TO cost; ALTER TABLE item RENAME TO goods"),
+        (stamped(2, REBUILD), "different results", ["abort", '{"item.price": "cents"}'], "", "* FROM item"),
+        (stamped(2, "ALTER TABLE item RENAME price TO cost; ALTER TABLE item RENAME TO goods"),
          "different results", ["abort", '{"item.price": "cost"}'], "", "* FROM goods"),
-        (release(2, "ALTER TABLE item ADD slug; UPDATE item SET slug = upper(name)"), "1 conflict", ["ours"], "", "* FROM item"),
-        (release(2, "ALTER TABLE item ADD uid; UPDATE item SET uid = hex(randomblob(8))"),
+        (stamped(2, "ALTER TABLE item ADD slug; UPDATE item SET slug = upper(name)"), "1 conflict", ["ours"], "", "* FROM item"),
+        (stamped(2, "ALTER TABLE item ADD uid; UPDATE item SET uid = hex(randomblob(8))"),
          "item.uid=theirs", ["item.uid=theirs"], "", "id, name, price, length(uid) FROM item"),
-        (release(2, "INSERT INTO item VALUES (hex(randomblob(8)), 'sugar', 0)"),
+        (stamped(2, "INSERT INTO item VALUES (hex(randomblob(8)), 'sugar', 0)"),
          "on one side only", ["theirs"], "DELETE FROM item WHERE id = (SELECT max(key ->> 'id') FROM maniac_conflicts)", "name, price FROM item"),
-        (release(2, "CREATE TABLE cents(id PRIMARY KEY REFERENCES item ON DELETE CASCADE, n); INSERT INTO cents SELECT id, price * 100 FROM item"),
+        (stamped(2, "CREATE TABLE cents(id PRIMARY KEY REFERENCES item ON DELETE CASCADE, n); INSERT INTO cents SELECT id, price * 100 FROM item"),
          "on one side only", ["theirs"], "UPDATE cents SET n = 1100 WHERE id IN (SELECT key ->> 'id' FROM maniac_conflicts WHERE current LIKE '%1100%')", "* FROM cents"),
         (f"{CONVERT}; PRAGMA user_version = 2;", "4 conflicts", ["item.price=max, ours"], "DELETE FROM item WHERE id = 'b'", "* FROM item"),
     ]:  # fmt: skip
@@ -110,7 +110,7 @@ def undecided_upgrades():
 
 
 def orders_of_upgrades():
-    two, three, between = release(2, CONVERT), release(3, UPGRADES[1][0]), "UPDATE item SET price = 42 WHERE id = 'e';"
+    two, three, between = stamped(2, CONVERT), stamped(3, UPGRADES[1][0]), "UPDATE item SET price = 42 WHERE id = 'e';"
     for is_lost in False, True:
         a, b = devices()
         a.executescript(EDITS[0] + two + between + three)
@@ -132,7 +132,7 @@ def orders_of_upgrades():
 
 
 def unexplained_differences():
-    joined = release(2, "ALTER TABLE item ADD label; UPDATE item SET label = length(name) + price")
+    joined = stamped(2, "ALTER TABLE item ADD label; UPDATE item SET label = length(name) + price")
     for policy, label in ("ours", 8), ("theirs", 14):
         a, b = devices()
         a.executescript(EDITS[0] + joined + "SELECT maniac_push()")
@@ -142,11 +142,11 @@ def unexplained_differences():
         assert rows(b, "SELECT * FROM item WHERE id = 'a'") == [("a", "apricot", 9, label)]
         assert rows(b, "SELECT origin, local FROM maniac_resolved_conflicts") == [('{"label":14}', '{"label":8}')]
     a, b = devices()
-    a.executescript(EDITS[0] + release(2, CONVERT) + "SELECT maniac_push()")
-    b.executescript(release(2, CONVERT + "; INSERT INTO item VALUES ('hidden', 'honey', 1)"))
+    a.executescript(EDITS[0] + stamped(2, CONVERT) + "SELECT maniac_push()")
+    b.executescript(stamped(2, CONVERT + "; INSERT INTO item VALUES ('hidden', 'honey', 1)"))
     fails(lambda: call(b, "pull"), "1 conflict")
     a, b = devices(SETUP + "CREATE TABLE sale(id TEXT PRIMARY KEY, item REFERENCES item)")
-    count = release(2, "ALTER TABLE item ADD sold; UPDATE item SET sold = (SELECT count(*) FROM sale WHERE item = item.id)")
+    count = stamped(2, "ALTER TABLE item ADD sold; UPDATE item SET sold = (SELECT count(*) FROM sale WHERE item = item.id)")
     a.executescript(f"INSERT INTO sale VALUES ('first', 'a'); {count} SELECT maniac_push()")
     b.executescript(f"INSERT INTO sale VALUES ('second', 'a'); {count}")
     fails(lambda: call(b, "pull"), "1 conflict", "may have computed these values")
@@ -155,13 +155,13 @@ def unexplained_differences():
 def pruned_history():
     prune = "SELECT maniac_retain(0); SELECT maniac_gc(); SELECT maniac_gc();"
     a, b = devices()
-    a.executescript(EDITS[0] + prune + release(2, CONVERT) + "SELECT maniac_push()")
-    b.executescript(EDITS[1] + prune + release(2, CONVERT))
+    a.executescript(EDITS[0] + prune + stamped(2, CONVERT) + "SELECT maniac_push()")
+    b.executescript(EDITS[1] + prune + stamped(2, CONVERT))
     sync(b)
     assert_as_plain(b, "".join([SETUP, *EDITS, CONVERT]))
     a, b = devices()
-    a.executescript("UPDATE item SET price = 9 WHERE id = 'a';" + release(2, CONVERT) + prune + "SELECT maniac_push()")
-    b.executescript("UPDATE item SET price = 8 WHERE id = 'a';" + release(2, CONVERT))
+    a.executescript("UPDATE item SET price = 9 WHERE id = 'a';" + stamped(2, CONVERT) + prune + "SELECT maniac_push()")
+    b.executescript("UPDATE item SET price = 8 WHERE id = 'a';" + stamped(2, CONVERT))
     fails(lambda: call(b, "pull"), "1 conflict")
 
 
@@ -173,7 +173,7 @@ def rules_across_an_upgrade():
     view = "UPDATE note SET views = views + 1 WHERE id = 1;"
     for db, text in (a, "on a"), (b, "on the other"):
         db.execute("INSERT INTO device VALUES (?)", [text])
-        db.executescript(f"{view} INSERT INTO note VALUES (NULL, '{text}', 0); {release(2, upgrade)} {view}")
+        db.executescript(f"{view} INSERT INTO note VALUES (NULL, '{text}', 0); {stamped(2, upgrade)} {view}")
     sync(a, b)
     assert [rows(db, "SELECT * FROM device") for db in (b, clone("c"))] == [[("on the other",)], []]
     assert rows(b, "SELECT id, views, n FROM note JOIN size ON note = id") == [(1, 14, 5), (2, 0, 6), (3, 0, 4), (4, 0, 12)]
@@ -199,8 +199,8 @@ def automatic_ids():
     for upgrade, order in itertools.product(upgrades, [edits, edits[::-1]]):
         print(upgrade, order)
         a, b = devices(setup)
-        a.executescript(order[0] + release(2, upgrade) + "SELECT maniac_push()")
-        b.executescript(order[1] + release(2, upgrade))
+        a.executescript(order[0] + stamped(2, upgrade) + "SELECT maniac_push()")
+        b.executescript(order[1] + stamped(2, upgrade))
         if "INSERT" in upgrade:
             # The upgrade's rows have other ids on each side.
             fails(lambda b=b: call(b, "pull", "renumber"), "the upgrade")
@@ -232,8 +232,8 @@ def lookup_tables():
         if way == "branch":
             call(b, "branch_create", "dev")
             a = open_store("b", "dev")
-        a.executescript(first + release(2, extract))
-        b.executescript(second + release(2, extract) + later)
+        a.executescript(first + stamped(2, extract))
+        b.executescript(second + stamped(2, extract) + later)
         if way == "branch":
             call(b, "merge_rule", "kind", "identified by (name)")
             call(b, "merge", "dev")
@@ -277,10 +277,10 @@ def branches():
     main = open_store()
     main.executescript(SETUP + "SELECT maniac_branch_create('dev');" + EDITS[0])
     dev = open_store(branch="dev")
-    dev.executescript(EDITS[1] + release(2, CONVERT))
+    dev.executescript(EDITS[1] + stamped(2, CONVERT))
     fails(lambda: call(main, "merge", "dev"), "upgrade first")
     fails(lambda: call(dev, "merge", "main"), "upgrade first")
-    main.executescript(release(2, CONVERT))
+    main.executescript(stamped(2, CONVERT))
     call(main, "merge", "dev")
     assert_as_plain(main, "".join([SETUP, *EDITS, CONVERT]))
 

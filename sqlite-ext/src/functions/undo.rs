@@ -1,11 +1,11 @@
-//! Implements `maniac_repair` and the checks with which the command prepares it.
+//! Implements `maniac_undo` and the checks with which the command prepares it.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind};
 use maniac_follow::{FileFollower, FollowError};
-use maniac_merge::{MergeError, Repair};
+use maniac_merge::{MergeError, Undo};
 use maniac_sqlite_host::{Branch, Vfs};
 use rusqlite::Connection;
 use serde_json::json;
@@ -25,28 +25,28 @@ pub fn writable_file(call: &Call<'_>) -> VfsResult<String> {
 }
 
 pub fn needs_confirmation(call: &Call<'_>) -> VfsResult<bool> {
-    Ok(matches!(Repair::parse(&call.branch()?, &call.get::<String>(0)?), Err(MergeError::Unconfirmed(_))))
+    Ok(matches!(Undo::parse(&call.branch()?, &call.get::<String>(0)?), Err(MergeError::Unconfirmed(_))))
 }
 
-pub fn repair(call: &Call<'_>) -> VfsResult<String> {
+pub fn undo(call: &Call<'_>) -> VfsResult<String> {
     let request: String = call.get(0)?;
-    let outcome = if call.is_store_attached()? { repair_file(call.db, &request) } else { in_branch(call, &request) };
+    let outcome = if call.is_store_attached()? { undo_file(call.db, &request) } else { in_branch(call, &request) };
     outcome.map_err(VfsError::with_extension_advice)
 }
 
 fn in_branch(call: &Call<'_>, request: &str) -> VfsResult<String> {
     call.check_writable()?;
     let branch = call.branch()?;
-    report(call.db, Repair::parse(&branch, request)?.apply_to_branch(call.db, &branch)?).map(to_json)
+    report(call.db, Undo::parse(&branch, request)?.apply_to_branch(call.db, &branch)?).map(to_json)
 }
 
-fn repair_file(db: &Connection, request: &str) -> VfsResult<String> {
+fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
     let (store, id) = with_session(db, |session| Ok((session.database.store().clone(), session.database.branch())))?;
     let file = maniac_merge::writable_file(&store)?;
     let is_open = db.path().and_then(|path| store.disk().resolve(Path::new(path)).ok()).as_ref() == Some(&file);
     if !is_open || id != BranchId::MAIN || !db.is_autocommit() {
         return Err(VfsError::input(format!(
-            "maniac_repair needs a connection to {} that has the store's main branch attached, and no open transaction",
+            "maniac_undo needs a connection to {} that has the store's main branch attached, and no open transaction",
             file.display()
         )));
     }
@@ -64,9 +64,9 @@ fn repair_file(db: &Connection, request: &str) -> VfsResult<String> {
     };
     catch_up()?;
     let main = Branch { vfs: &StoreVfs, store, id };
-    let (merged, locked) = Repair::parse(&main, request)?.apply_to_file(db, &main, &|| Ok(catch_up()?))?;
+    let (merged, locked) = Undo::parse(&main, request)?.apply_to_file(db, &main, &|| Ok(catch_up()?))?;
     let mut fields = vec![("file", json!(file.display().to_string()))];
-    // The version of the repair does not exist until the follower has read it.
+    // The version of the undo does not exist until the follower has read it.
     fields.extend(report(db, merged)?.into_iter().filter(|(name, _)| *name != "version"));
     fields.push(("locked_ms", json!(locked.as_micros() as f64 / 1000.0)));
     Ok(to_json(fields))

@@ -3,7 +3,7 @@
 use maniac_base::Version;
 use maniac_store::{Snapshot, StoreError, VersionRef};
 
-use super::identity::Release;
+use super::schema_version::SchemaVersion;
 use crate::error::{MergeError, Result};
 use crate::planner::changes;
 use crate::schema_cache::schema_of;
@@ -29,7 +29,7 @@ pub struct Timeline(pub Vec<Period>);
 impl Timeline {
     /// Reads the history of `head`. On the tracking branch, each commit says if it is an upgrade.
     pub fn read(base: &Snapshot, head: &Snapshot, is_origin: bool) -> Result<Timeline> {
-        let mut reader = Reader { timeline: Timeline::default(), release: Release::read(base)?, open: None };
+        let mut reader = Reader { timeline: Timeline::default(), version: SchemaVersion::read(base)?, open: None };
         let (merge, mut from) = (head.merge_of(base), base.clone());
         let since = merge.map_or(base.version(), |version| Version(version.0 - 1));
         let kept = since.max(head.store().log().start().map_err(StoreError::from)?);
@@ -71,20 +71,20 @@ fn at(lineage: &Snapshot, version: Version) -> std::result::Result<Snapshot, Sto
 
 struct Reader {
     timeline: Timeline,
-    release: Release,
+    version: SchemaVersion,
     /// The period that has begun an upgrade which is not recorded yet.
     open: Option<usize>,
 }
 
 impl Reader {
-    /// Adds a commit, whose phase applies if it changes the release. Unless it `stands_alone`, it
+    /// Adds a commit, whose phase applies if it changes the schema version. Unless it `stands_alone`, it
     /// may show that earlier transactions were steps of the same upgrade.
     fn add(&mut self, mut commit: Period, stands_alone: bool) -> Result<()> {
-        let before = std::mem::replace(&mut self.release, Release::read(&commit.to)?);
-        if before == self.release {
+        let before = std::mem::replace(&mut self.version, SchemaVersion::read(&commit.to)?);
+        if before == self.version {
             commit.phase = Phase::Edits;
         } else if commit.phase == Phase::Upgrade && !stands_alone {
-            let is_recorded = before.stamp != self.release.stamp && !self.release.stamp.is_unfinished;
+            let is_recorded = before.stamp != self.version.stamp && !self.version.stamp.is_unfinished;
             match self.open {
                 Some(first) if is_recorded => {
                     self.timeline.0.drain(first..).rev().for_each(|step| commit.from = step.from)
@@ -104,9 +104,9 @@ impl Reader {
     }
 
     /// Includes the transaction that has filled a new table, if `commit` drops an old one.
-    fn include_copy(&mut self, before: &Release, commit: &mut Period) -> Result<()> {
+    fn include_copy(&mut self, before: &SchemaVersion, commit: &mut Period) -> Result<()> {
         let [.., creation, copy] = &self.timeline.0[..] else { return Ok(()) };
-        let drops = before.schema.tables.iter().any(|table| self.release.schema.table(&table.name).is_none());
+        let drops = before.schema.tables.iter().any(|table| self.version.schema.table(&table.name).is_none());
         if drops
             && copy.phase == Phase::Edits
             && previous(&copy.to).is_some_and(|before| before.version() == copy.from.version())
@@ -122,7 +122,7 @@ impl Reader {
     /// If `commit` only records a migration, the steps of that may be among the earlier edits.
     fn mark_earlier_steps(&mut self, commit: &Period) -> Result<()> {
         let (rows, changes_schema) = changes(&commit.from, &commit.to)?;
-        let is_bare = !changes_schema && !rows.tables().iter().any(|table| self.release.is_data(table));
+        let is_bare = !changes_schema && !rows.tables().iter().any(|table| self.version.is_data(table));
         if let Some(edits) = self.timeline.0.last_mut().filter(|last| is_bare && last.phase == Phase::Edits) {
             edits.phase = Phase::Mixed;
         }

@@ -1,4 +1,4 @@
-//! Applies a repair to a followed file, as one transaction of an ordinary SQLite client.
+//! Applies an undo to a followed file, as one transaction of an ordinary SQLite client.
 //!
 //! Only SQLite opens the file here. Closing another descriptor would release SQLite's locks.
 
@@ -13,7 +13,7 @@ use maniac_sqlite_host::{Atomic, Branch, HostError, is_refusal};
 use maniac_store::Store;
 use rusqlite::Connection;
 
-use super::request::Repair;
+use super::request::Undo;
 use crate::apply::guard::SettingsGuard;
 use crate::check::{Check, planned};
 use crate::conflict::Policy;
@@ -92,8 +92,8 @@ fn cookies(db: &Connection) -> rusqlite::Result<(i64, i64)> {
     Ok((read("data_version")?, read("schema_version")?))
 }
 
-impl Repair {
-    /// Applies the repair to the followed file, which `db` has open as `main`. Also returns how
+impl Undo {
+    /// Applies the undo to the followed file, which `db` has open as `main`. Also returns how
     /// long it held the write lock. `catch_up` waits until `main` has the file's commits.
     ///
     /// # Errors
@@ -110,12 +110,12 @@ impl Repair {
         let current = || {
             check_indexes(db, &file)?;
             catch_up()?;
-            Sides::of_repair(self.source(), &main.head()?, &self.options)
+            Sides::of_undo(self.source(), &main.head()?, &self.options)
         };
         let (mut is_optimistic, mut locked) = (policy == Policy::Abort, Duration::ZERO);
         loop {
             let (before, mut sides) = (cookies(db)?, current()?);
-            let plan = sides.prepared.as_ref().expect("a repair has a plan");
+            let plan = sides.prepared.as_ref().expect("an undo has a plan");
             if planned(plan, policy).rolled_back || !plan.source_changed {
                 // The check ends before it writes, so it needs no write lock.
                 let mut check = Check { db, guard, atomic: Atomic::begin(db, main.vfs, false)?, sides };

@@ -1,4 +1,4 @@
-//! Handles the rows of a repair whose ids later rows have taken.
+//! Handles the rows of an undo whose ids later rows have taken.
 //!
 //! With the rule 'renumber', they move to unused ids in a draft of their version. Their references
 //! and index entries follow there, so the planner sees ordinary inserts.

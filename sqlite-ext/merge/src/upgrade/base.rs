@@ -14,8 +14,8 @@ use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_DEFENSIVE, SQLITE_DBCONFIG_ENAB
 use super::attribution::{Attribution, UNATTRIBUTED};
 use super::comparison::{Comparison, Upgrades};
 use super::edits::{Side, targets};
-use super::identity::is_optional;
 use super::row::Layout;
+use super::schema_version::is_optional;
 use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
@@ -140,7 +140,7 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Undoes our changes of the objects that are no part of a release, unless they made them too.
+    /// Undoes our changes of the objects that are no part of a schema version, unless they made them too.
     fn restore_objects(&self) -> Result<()> {
         let (ours, theirs) = (self.upgrades.schema, schema_of(&self.upgrades.sides[THEIRS].snapshot)?);
         let has = |schema: &Schema, row: &SchemaRow| schema.rows.iter().any(|other| other.sql == row.sql);

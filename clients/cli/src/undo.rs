@@ -7,7 +7,7 @@ use maniac_base::Kind;
 use maniac_disk::os::nonlocal_file_system;
 use sqlite_maniac::rusqlite::{Connection, OpenFlags};
 
-use crate::args::Repair;
+use crate::args::Undo;
 use crate::conflicts::Conflicts;
 use crate::context::{Context, Session};
 use crate::failure::{Failure, FailureKind, Result};
@@ -24,8 +24,8 @@ pub fn followed_file(session: &Session) -> Result<Option<String>> {
 }
 
 /// Opens the followed file as an ordinary client, with its store attached.
-pub fn open_file(context: &Context, session: &Session, store: &Path, args: &Repair) -> Result<Session> {
-    // The checks need the file's current header, and the repair should be a version of its own.
+pub fn open_file(context: &Context, session: &Session, store: &Path, args: &Undo) -> Result<Session> {
+    // The checks need the file's current header, and the undo should be a version of its own.
     session.value("SELECT maniac_follow(?)", [followed_file(session)?.unwrap_or_default()])?;
     let path = session.value("SELECT _maniac_writable_file()", [])?;
     let path = path.as_str().unwrap_or_default();
@@ -68,7 +68,7 @@ pub fn lock_risk(session: &Session, path: &str) -> Result<Option<String>> {
 
 /// The output may be piped to a client, so it never has the text of conflicting rows.
 pub fn print_sql(context: &Context, session: &Session, request: &str) -> Result {
-    let outcome = session.print_script(context.output, "SELECT sql FROM maniac_repair_sql(?)", [request]);
+    let outcome = session.print_script(context.output, "SELECT sql FROM maniac_undo_sql(?)", [request]);
     let Conflicts(conflicts) = Conflicts::read(session)?;
     if conflicts.iter().any(|conflict| conflict["resolution"] == "aborted") {
         return Err(Failure::new(FailureKind::Conflict, "there are conflicts: omit --sql to list them"));

@@ -1,4 +1,4 @@
-//! Rows with named columns, which can be compared between the releases of a table.
+//! Rows with named columns, which can be compared between schema versions.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ pub type Cell = Value<'static>;
 pub type RowId = (String, Vec<u8>);
 pub type Values = BTreeMap<String, Cell>;
 
-/// A table in one release.
+/// A table in one schema version.
 pub struct Layout {
     pub table: String,
     /// The stored columns, after the rowid if that identifies the rows.

@@ -1,4 +1,4 @@
-//! Brings both sides of a merge and their base to one release of the application.
+//! Brings both sides of a merge and their base to one schema version.
 //!
 //! ```text
 //!          edits      upgrade      edits
@@ -14,16 +14,16 @@ mod attribution;
 mod base;
 mod comparison;
 mod edits;
-pub mod identity;
 mod lookups;
 mod row;
+pub mod schema_version;
 mod timeline;
 
 use maniac_base::Version;
 use maniac_store::Snapshot;
 
 use self::edits::Side;
-use self::identity::Release;
+use self::schema_version::SchemaVersion;
 use self::timeline::{Phase, Timeline};
 use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
@@ -44,9 +44,9 @@ pub struct UpgradeOptions<'o> {
     pub keeper: usize,
 }
 
-/// What the releases of two sides mean for their merge.
+/// What the schema versions of two sides mean for their merge.
 #[derive(Default)]
-pub struct Releases {
+pub struct UpgradeOutcome {
     /// The base to merge from, if both sides have made the same upgrade.
     pub base: Option<Snapshot>,
     /// The version of the base from which that one was derived.
@@ -57,22 +57,29 @@ pub struct Releases {
     pub conflicts: Vec<Conflict>,
 }
 
-impl Releases {
+impl UpgradeOutcome {
     /// Aligns a clone with its origin, or fails with `UpgradeFirst`.
-    pub fn of_pull(snapshots @ [base, ours, theirs]: [&Snapshot; 3], options: UpgradeOptions<'_>) -> Result<Releases> {
-        let (old, here, there) = (Release::read(base)?, Release::read(ours)?, Release::read(theirs)?);
+    pub fn of_pull(
+        snapshots @ [base, ours, theirs]: [&Snapshot; 3],
+        options: UpgradeOptions<'_>,
+    ) -> Result<UpgradeOutcome> {
+        let (old, here, there) = (SchemaVersion::read(base)?, SchemaVersion::read(ours)?, SchemaVersion::read(theirs)?);
         let Some(difference) = here.difference(&there, "in the origin") else {
-            return if here == old { Ok(Releases::default()) } else { Releases::upgraded(snapshots, options) };
+            return if here == old {
+                Ok(UpgradeOutcome::default())
+            } else {
+                UpgradeOutcome::upgraded(snapshots, options)
+            };
         };
         let remedy = if here == old || here.stamp.is_older_than(&there.stamp) {
             if here == old && !has_changes(base, ours, &here)? {
-                return Ok(Releases::default());
+                return Ok(UpgradeOutcome::default());
             }
             "Run the application's migrations on this clone"
         } else if there == old || there.stamp.is_older_than(&here.stamp) {
             "Run the application's migrations on the clone that pushed last, or on a new clone, and push from there"
         } else {
-            "Bring this clone and the one that pushed last to the same release, and push from there (if they \
+            "Bring this clone and the one that pushed last to the same schema version, and push from there (if they \
              change their schemas independently, give the option 'merge schemas' instead)"
         };
         Err(MergeError::UpgradeFirst { difference, remedy })
@@ -82,13 +89,13 @@ impl Releases {
     pub fn of_branches(
         snapshots @ [base, ours, theirs]: [&Snapshot; 3],
         options: UpgradeOptions<'_>,
-    ) -> Result<Releases> {
-        let (old, here, there) = (Release::read(base)?, Release::read(ours)?, Release::read(theirs)?);
+    ) -> Result<UpgradeOutcome> {
+        let (old, here, there) = (SchemaVersion::read(base)?, SchemaVersion::read(ours)?, SchemaVersion::read(theirs)?);
         if here.stamp != old.stamp && here == there {
-            return Releases::upgraded(snapshots, options);
+            return UpgradeOutcome::upgraded(snapshots, options);
         }
         let Some(difference) = here.stamp.difference(&there.stamp, "on the other branch") else {
-            return Ok(Releases::default());
+            return Ok(UpgradeOutcome::default());
         };
         let mut reasons = Vec::new();
         if here.stamp.migrations != there.stamp.migrations
@@ -96,11 +103,11 @@ impl Releases {
         {
             reasons.push("both branches have applied migrations, and a policy keeps only one branch's list of them");
         }
-        for (migrated, release, other, other_release) in [(ours, &here, theirs, &there), (theirs, &there, ours, &here)]
+        for (migrated, version, other, other_version) in [(ours, &here, theirs, &there), (theirs, &there, ours, &here)]
         {
-            if release.stamp != old.stamp
-                && has_changes(base, other, other_release)?
-                && has_migrated_rows(base, migrated, release)?
+            if version.stamp != old.stamp
+                && has_changes(base, other, other_version)?
+                && has_migrated_rows(base, migrated, version)?
             {
                 reasons.push("a migration has not seen the rows written on the other branch, and a policy leaves them as they are");
                 break;
@@ -109,10 +116,10 @@ impl Releases {
         let reason =
             format!("{difference}; {} (upgrade first: run the same migrations on both branches)", reasons.join("; "));
         let conflict = (!reasons.is_empty()).then(|| Conflict::of_object("database", "main", &reason, options.policy));
-        Ok(Releases { conflicts: Vec::from_iter(conflict), ..Releases::default() })
+        Ok(UpgradeOutcome { conflicts: Vec::from_iter(conflict), ..UpgradeOutcome::default() })
     }
 
-    fn upgraded([base, ours, theirs]: [&Snapshot; 3], options: UpgradeOptions<'_>) -> Result<Releases> {
+    fn upgraded([base, ours, theirs]: [&Snapshot; 3], options: UpgradeOptions<'_>) -> Result<UpgradeOutcome> {
         let UpgradeOptions { policy, rules, renames, is_pull, keeper } = options;
         let side = |head, is_origin| Side::read(&Timeline::read(base, head, is_origin)?, head, renames);
         let mut sides = [side(ours, false)?, side(theirs, is_pull)?];
@@ -121,24 +128,24 @@ impl Releases {
         (*snapshot, *head) = (relocated(snapshot, &lookup_ids, rules)?, relocated(head, &lookup_ids, rules)?);
         let (draft, of_rows) = base::upgraded_base(base, sides, rules, policy)?;
         conflicts.extend(of_rows);
-        Ok(Releases { base: Some(draft), upgraded_from: Some(base.version()), lookup_ids, conflicts })
+        Ok(UpgradeOutcome { base: Some(draft), upgraded_from: Some(base.version()), lookup_ids, conflicts })
     }
 }
 
-fn has_changes(from: &Snapshot, to: &Snapshot, release: &Release) -> Result<bool> {
-    Ok(changes(from, to)?.0.tables().iter().any(|table| release.is_data(table)))
+fn has_changes(from: &Snapshot, to: &Snapshot, version: &SchemaVersion) -> Result<bool> {
+    Ok(changes(from, to)?.0.tables().iter().any(|table| version.is_data(table)))
 }
 
-fn has_migrated_rows(base: &Snapshot, head: &Snapshot, release: &Release) -> Result<bool> {
+fn has_migrated_rows(base: &Snapshot, head: &Snapshot, version: &SchemaVersion) -> Result<bool> {
     let mut upgrades = Timeline::read(base, head, false)?.0.into_iter().filter(|period| period.phase != Phase::Edits);
-    upgrades.try_fold(false, |found, period| Ok(found || has_changes(&period.from, &period.to, release)?))
+    upgrades.try_fold(false, |found, period| Ok(found || has_changes(&period.from, &period.to, version)?))
 }
 
 /// Returns the unpushed states of `main` before and after each upgrade, the latter with true. The
 /// origin gets them as separate commits, so that other clones can tell edits from upgrades.
 pub fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Snapshot, bool)>> {
     let base = main.merge_bases(tracking)?.newest;
-    if Release::read(&base)? == Release::read(main)? {
+    if SchemaVersion::read(&base)? == SchemaVersion::read(main)? {
         return Ok(Vec::new());
     }
     let (Timeline(periods), rules) = (Timeline::read(&base, main, false)?, Rules::read(main)?);

@@ -1,4 +1,4 @@
-//! What identifies a release: the schema, `user_version` and the applied migrations.
+//! What identifies a schema version: the schema, `user_version` and the applied migrations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
-/// What the application records about its release.
+/// What the application records about its schema version.
 #[derive(Clone, Default, PartialEq)]
 pub struct Stamp {
     user_version: i32,
@@ -83,16 +83,16 @@ impl Stamp {
     }
 }
 
-pub struct Release {
+pub struct SchemaVersion {
     pub stamp: Stamp,
     pub schema: Arc<Schema>,
     rules: Rules,
 }
 
-impl Release {
-    pub fn read(snapshot: &Snapshot) -> Result<Release> {
+impl SchemaVersion {
+    pub fn read(snapshot: &Snapshot) -> Result<SchemaVersion> {
         let schema = schema_of(snapshot)?;
-        Ok(Release { stamp: Stamp::read(snapshot, &schema)?, schema, rules: Rules::read(snapshot)? })
+        Ok(SchemaVersion { stamp: Stamp::read(snapshot, &schema)?, schema, rules: Rules::read(snapshot)? })
     }
 
     /// Returns true if the table has rows of the application that are synced.
@@ -103,7 +103,7 @@ impl Release {
     }
 
     /// Returns the definitions that count in a comparison with `other`, by type and name.
-    fn objects(&self, other: &Release) -> BTreeMap<(&str, &str), &str> {
+    fn objects(&self, other: &SchemaVersion) -> BTreeMap<(&str, &str), &str> {
         let is_shadow =
             |name| self.schema.table(name).is_some_and(|table| matches!(table.kind, TableKind::Shadow { .. }));
         let rows = self.schema.rows.iter().filter(|row| !is_optional(row) && !is_shadow(&row.table_name));
@@ -111,8 +111,8 @@ impl Release {
         rows.filter_map(|row| Some(((&row.kind[..], &row.name[..]), row.sql.as_deref()?))).collect()
     }
 
-    /// Describes a difference from the release of the other side, which is `there`.
-    pub fn difference(&self, other: &Release, there: &str) -> Option<String> {
+    /// Describes a difference from the schema version of the other side, which is `there`.
+    pub fn difference(&self, other: &SchemaVersion, there: &str) -> Option<String> {
         let (ours, theirs) = (self.objects(other), other.objects(self));
         let describe = |id @ (kind, name): &(&str, &str)| match (ours.get(id), theirs.get(id)) {
             (Some(a), Some(b))
@@ -129,9 +129,9 @@ impl Release {
 
     /// Returns true if two definitions of a table differ only in their quotes and in the order of
     /// their constraints, which some tools do not fix.
-    fn is_reordered(&self, other: &Release, name: &str) -> bool {
-        let parts = |release: &Release| {
-            let table = release.schema.table(name)?;
+    fn is_reordered(&self, other: &SchemaVersion, name: &str) -> bool {
+        let parts = |version: &SchemaVersion| {
+            let table = version.schema.table(name)?;
             let sql = table.sql.replace(|c: char| c.is_whitespace() || "\"`()".contains(c), "");
             let mut parts: Vec<_> = sql.split(',').map(str::to_owned).collect();
             parts.sort();
@@ -141,8 +141,8 @@ impl Release {
     }
 }
 
-impl PartialEq for Release {
-    fn eq(&self, other: &Release) -> bool {
+impl PartialEq for SchemaVersion {
+    fn eq(&self, other: &SchemaVersion) -> bool {
         self.difference(other, "").is_none()
     }
 }

@@ -25,7 +25,7 @@ pub struct Upgrades<'u> {
     pub heads: [Connection; 2],
     /// The rows in which the results of the two upgrades differ.
     pub differences: Spool,
-    /// The schema of the new release.
+    /// The schema of the new schema version.
     pub schema: &'u Schema,
     pub foreign_keys: Vec<ForeignKey>,
     pub counters: Counters,

@@ -1,4 +1,4 @@
-//! The request for a repair, and the snapshots that it names.
+//! The request for an undo, and the snapshots that it names.
 
 use maniac_base::{BranchId, PageSource, Version};
 use maniac_history::relations::{Field, Rows};
@@ -18,7 +18,7 @@ use crate::planner::Scope;
 use crate::sides::Source;
 
 /// A revert of versions, or a merge of a branch into a followed file.
-pub struct Repair {
+pub struct Undo {
     /// The snapshots before and after the reverted versions.
     reverted: Option<[Snapshot; 2]>,
     /// Otherwise, the name of the merged branch.
@@ -31,13 +31,13 @@ fn invalid<T>(message: impl Into<String>) -> Result<T> {
     Err(MergeError::BadArgument(message.into()))
 }
 
-impl Repair {
+impl Undo {
     /// Parses the JSON object that docs/undo.md describes.
     ///
     /// # Errors
     /// `BadArgument` if it is invalid, `Unconfirmed` if it reverts a resync without confirming
     /// that, and `Host` if a version is not retained.
-    pub fn parse(branch: &Branch, json: &str) -> Result<Repair> {
+    pub fn parse(branch: &Branch, json: &str) -> Result<Undo> {
         const USAGE: &str = r#"the request must be a JSON object such as {"revert": 42} or {"merge": "fix"}"#;
         let Ok(fields) = serde_json::from_str::<Map<String, Value>>(json) else { return invalid(USAGE) };
         let (mut scope, mut checks_foreign_keys) = (Scope::default(), true);
@@ -75,10 +75,10 @@ impl Repair {
             ignores_foreign_keys: !checks_foreign_keys,
             ..scope
         });
-        Ok(Repair { reverted, merged: merged.unwrap_or_default(), options, checks_foreign_keys })
+        Ok(Undo { reverted, merged: merged.unwrap_or_default(), options, checks_foreign_keys })
     }
 
-    /// Applies the repair to the branch that `db` has open as `main`.
+    /// Applies the undo to the branch that `db` has open as `main`.
     ///
     /// # Errors
     /// Fails as [`crate::merge()`] does.
@@ -87,7 +87,7 @@ impl Repair {
         merge_rows(db, branch, self.source(), &self.options)
     }
 
-    /// Applies the repair to a private draft of the branch. Also returns the changes that it has made
+    /// Applies the undo to a private draft of the branch. Also returns the changes that it has made
     /// there, with the columns of `maniac_diff`.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
-//! Writes a repair as a script, which any SQLite client can run.
+//! Writes an undo as a script, which any SQLite client can run.
 //!
 //! After an error, the `sqlite3` shell skips its input up to a line that ends with a semicolon, and
-//! would then commit half of the repair. Therefore only the last line ends with one.
+//! would then commit half of the undo. Therefore only the last line ends with one.
 
 use maniac_base::Value;
 use maniac_changeset::Op;
@@ -11,7 +11,7 @@ use maniac_sqlite_format::{Schema, has_keyword, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Snapshot, StoreError};
 
-use super::request::Repair;
+use super::request::Undo;
 use crate::apply::combine::combined;
 use crate::apply::row_sql::{NewValues, row_sql};
 use crate::check::{misplaced, planned};
@@ -35,15 +35,15 @@ struct Frame {
     tail: Vec<String>,
 }
 
-impl Repair {
-    /// Returns the conflicts of the repair, and the lines of its script if none prevents it. The script
+impl Undo {
+    /// Returns the conflicts of the undo, and the lines of its script if none prevents it. The script
     /// checks the constraints when it runs, because this SQLite may lack the application's extensions.
     ///
     /// # Errors
     /// `BadArgument` if a script could not check all that it overwrites, or an error of a merge.
     pub fn script(mut self, ours: &Snapshot) -> Result<(Merged, Rows)> {
         self.options.scope.get_or_insert_default().is_script = true;
-        let (mut sides, policy) = (Sides::of_repair(self.source(), ours, &self.options)?, self.options.policy);
+        let (mut sides, policy) = (Sides::of_undo(self.source(), ours, &self.options)?, self.options.policy);
         let mut plan = sides.prepared.take().unwrap_or_default();
         plan.refusals.extend(misplaced(&to_snapshot(ours)?, [ours, &sides.theirs], &plan, policy)?);
         let mut applied = planned(&plan, policy);
@@ -106,7 +106,7 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
     let raw = plan.indexes.iter().find(|index| index.step == IndexStep::Reread).map(|index| &index.table);
     if let Some(table) = plan.overwritten.first().or(raw) {
         return Err(MergeError::BadArgument(format!(
-            "this repair drops or replaces data of {table} as a whole, so a script could lose the application's next \
+            "this undo drops or replaces data of {table} as a whole, so a script could lose the application's next \
              writes. Apply it instead"
         )));
     }
