@@ -125,7 +125,8 @@ impl DatabaseService {
     }
 
     fn is_store_at_fault(&mut self, failure: &Failure) -> Result<bool> {
-        self.rebuilder.as_mut().map_or(Ok(false), |rebuilder| rebuilder.explains_failure(failure))
+        let blames_bucket = self.stage != Stage::Opening;
+        self.rebuilder.as_mut().map_or(Ok(false), |rebuilder| rebuilder.explains_failure(failure, blames_bucket))
     }
 
     /// Passes on whether the store writes to the prefix. An outage changes nothing.
@@ -407,7 +408,7 @@ fn check_history(session: &Session, ownership: &Ownership, rebuilder: &mut Optio
 /// Returns the current errors that a corrupt store can cause.
 fn store_errors(status: &StoreStatus) -> impl Iterator<Item = &str> {
     let of_follower = Some(&status.follower["last_error"]).filter(|_| status.follower["state"] != "paused");
-    let others = [&status.store["checkpoint_error"], &status.remote["store_corruption"], &status.remote["last_error"]];
+    let others = [&status.store["checkpoint_error"], &status.remote["store_corruption"]];
     let errors = of_follower.into_iter().chain(others).filter_map(Value::as_str);
     errors.chain(status.failure.as_ref().map(|failure| failure.message.as_str()))
 }

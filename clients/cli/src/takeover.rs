@@ -127,7 +127,11 @@ impl Takeover {
     /// Fails if this instance could not use the prefix. It then must not disturb the owner.
     /// Before a handover, that includes a restore, which is kept if it is still current afterwards.
     pub fn check(&self, session: &Session, is_handover: bool) -> Result {
-        self.retry(|| match (self.unless_defective(|| self.check_local_copy(session))?, &self.rebuilder) {
+        let compare = || {
+            let (key_id, current) = (self.key_id(session)?, self.current_history(session));
+            self.unless_defective(current.is_err(), || self.check_local_copy(key_id, current?))
+        };
+        self.retry(|| match (compare()?, &self.rebuilder) {
             (Some(true), _) if is_handover => self.stage().map(drop),
             (None, Some(rebuilder)) => rebuilder.borrow_mut().stage(|| false).map(drop),
             _ => Ok(()),
@@ -137,7 +141,7 @@ impl Takeover {
     }
 
     /// Runs a step that uses the store. Returns `None` if the store has to be rebuilt first.
-    fn unless_defective<T>(&self, step: impl FnOnce() -> Result<T>) -> Result<Option<T>> {
+    fn unless_defective<T>(&self, blames_bucket: bool, step: impl FnOnce() -> Result<T>) -> Result<Option<T>> {
         let Some(mut rebuilder) = self.rebuilder.as_ref().map(RefCell::borrow_mut) else { return step().map(Some) };
         if rebuilder.is_needed()? {
             return Ok(None);
@@ -148,15 +152,14 @@ impl Takeover {
                     .require(&format!("{} has another store already, or the local one was lost", self.ownership.url));
                 Ok(None)
             }
-            Err(failure) if rebuilder.explains_failure(&failure)? => Ok(None),
+            Err(failure) if rebuilder.explains_failure(&failure, blames_bucket)? => Ok(None),
             outcome => outcome.map(Some),
         }
     }
 
     /// Returns true if the prefix has commits that this disk lacks.
-    fn check_local_copy(&self, session: &Session) -> Result<bool> {
-        let (url, given) = (&self.ownership.url, self.key_id(session)?);
-        let current = self.current_history(session)?;
+    fn check_local_copy(&self, given: Value, current: Option<Value>) -> Result<bool> {
+        let url = &self.ownership.url;
         if self.has_store() {
             let store = self.open()?;
             return match self.ownership.compare(&store)? {
@@ -224,7 +227,7 @@ impl Takeover {
     pub fn restore(&self, session: &Session) -> Result {
         let restored = self.retry(|| {
             self.acquire(session, false)?;
-            if let (None, Some(rebuilder)) = (self.unless_defective(|| self.claim(session))?, &self.rebuilder) {
+            if let (None, Some(rebuilder)) = (self.unless_defective(false, || self.claim(session))?, &self.rebuilder) {
                 rebuilder.borrow_mut().rebuild(|| false)?;
                 self.claim(session)?;
             }

@@ -16,6 +16,7 @@ use maniac_base::{Kind, PageSource, Version};
 use maniac_chunk::Root;
 use maniac_crypto::{DataKeys, KeyChoice};
 use maniac_disk::Disk;
+use maniac_disk::os::is_denied_or_exhausted;
 use maniac_log::{Inspected, Keys, Log, LogError, StoreId, inspect, open_key, segment_path};
 use rustc_hash::FxHashSet;
 
@@ -39,10 +40,24 @@ pub struct FsckIssue {
     pub offset: Option<u64>,
     /// A description of the issue.
     pub reason: String,
+    /// `Corrupt`, or else `Unavailable` or `NewerFormat` for a file that may be intact.
+    pub kind: Kind,
 }
 
 impl FsckIssue {
     fn new(store: &Path, error: StoreError, then: &str) -> FsckIssue {
+        let kind = match &error {
+            StoreError::Log(LogError::Io { source, .. }) if is_denied_or_exhausted(source) => Kind::Unavailable,
+            // The cause of a wrapped error is unknown.
+            StoreError::Log(LogError::Io { source, .. }) if source.kind() == std::io::ErrorKind::Other => {
+                Kind::Unavailable
+            }
+            _ => match error.kind() {
+                Kind::NewerFormat => Kind::NewerFormat,
+                Kind::ReadOnly | Kind::Full | Kind::Busy => Kind::Unavailable,
+                _ => Kind::Corrupt,
+            },
+        };
         let (path, offset, reason) = match error {
             StoreError::Log(LogError::Corrupt { path, offset, reason }) => (path, Some(offset), reason),
             StoreError::Log(LogError::Io { path, action, source }) => {
@@ -52,7 +67,11 @@ impl FsckIssue {
             other => (store.to_owned(), None, other.to_string()),
         };
         let file = path.strip_prefix(store).map(Path::to_owned).unwrap_or(path);
-        FsckIssue { file, offset, reason: reason + then }
+        FsckIssue { file, offset, reason: reason + then, kind }
+    }
+
+    fn corrupt(file: PathBuf, reason: String) -> FsckIssue {
+        FsckIssue { file, offset: None, reason, kind: Kind::Corrupt }
     }
 }
 
@@ -128,7 +147,7 @@ impl<'a> Fsck<'a> {
             let mut report = FileCheck { disk, path, keys: keys.clone(), issues: Vec::new() }.run()?;
             if report.issues.is_empty() && report.end < seen {
                 let reason = format!("readers have seen version {seen}, and the log ends with version {}", report.end);
-                report.issues.push(FsckIssue { file: "HEAD".into(), offset: None, reason });
+                report.issues.push(FsckIssue::corrupt("HEAD".into(), reason));
             }
             if report.issues.is_empty() {
                 self.compare_checkpoints(&mut report.issues)?;
@@ -160,8 +179,7 @@ impl<'a> Fsck<'a> {
                 match epoch.read_to(version) {
                     Err(error @ StoreError::MissingCheckpoint { checkpoint, .. }) => {
                         // Before the first checkpoint, it has been pruned ahead of its log.
-                        let issue =
-                            FsckIssue { file: catalog::file_of(checkpoint), offset: None, reason: error.to_string() };
+                        let issue = FsckIssue::corrupt(catalog::file_of(checkpoint), error.to_string());
                         issues.extend(before.replace(manifest).map(|_| issue));
                         continue;
                     }
@@ -181,7 +199,7 @@ impl<'a> Fsck<'a> {
                     if let Some(reason) = self.compare(&snapshot, &manifest, visible, root)? {
                         let name = &manifest.branches[&id].name;
                         let reason = format!("branch \"{name}\" at version {at} does not match the log: {reason}");
-                        issues.push(FsckIssue { file: catalog::file_of(version), offset: None, reason });
+                        issues.push(FsckIssue::corrupt(catalog::file_of(version), reason));
                     }
                 }
             }

@@ -71,8 +71,9 @@ pub fn inspect(context: &Context, store: &Path) -> Result {
     let corruption = match check() {
         Ok(issues) => {
             let describe = |issue: &JsonObject| format!("{}: {}", text(&issue["file"]), text(&issue["problem"]));
-            let issues: Vec<_> = issues.iter().map(describe).collect();
-            issues.first().filter(|_| !issues.iter().any(|issue| has_other_cause(issue))).cloned()
+            // A new store would not correct a limit, a permission or a newer format.
+            let is_corrupt = |issue: &JsonObject| issue["kind"] == Kind::Corrupt.codes().name;
+            issues.first().filter(|_| issues.iter().all(is_corrupt)).map(describe)
         }
         Err(failure) => {
             let has_lost_log = store.join("log").read_dir().is_ok_and(|mut files| files.next().is_none());
@@ -80,23 +81,4 @@ pub fn inspect(context: &Context, store: &Path) -> Result {
         }
     };
     Ok(writeln!(io::stdout(), "{}", json!(corruption))?)
-}
-
-/// Returns true for errors that a new store would not correct, such as a limit or a newer format.
-pub fn has_other_cause(message: &str) -> bool {
-    let codes = [
-        libc::EACCES,
-        libc::EPERM,
-        libc::EMFILE,
-        libc::ENFILE,
-        libc::ENOMEM,
-        libc::EAGAIN,
-        libc::ENOSPC,
-        libc::EDQUOT,
-        libc::EROFS,
-        libc::ENOLCK,
-        libc::EFBIG,
-    ];
-    codes.iter().any(|code| message.contains(&format!("(os error {code})")))
-        || ["newer Maniac", "this Maniac"].iter().any(|words| message.contains(words))
 }

@@ -1,15 +1,15 @@
 //! Decides whether a store must be rebuilt and may be, and replaces it.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use maniac_base::Kind;
 use maniac_disk::os::{access_for_copy, hand_over};
 
-use super::inspection::{Inspection, Inventory, has_other_cause};
+use super::inspection::{Inspection, Inventory};
 use super::report::RebuildReport;
 use crate::args::Restore;
 use crate::context::{Context, Session, utf8};
@@ -19,6 +19,9 @@ use crate::service_log::log;
 use crate::staging::{STORE, Staging};
 use crate::stop::Stop;
 use crate::transfer::options_text;
+
+/// An inspection reads the whole store, so one error causes at most one in this time.
+const INSPECTION_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The facts about a database that its configuration does not have.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,8 +59,8 @@ pub struct Rebuilder {
     options: RebuildOptions,
     /// The file with which this instance has become the prefix's writer.
     owned_file: Option<Identity>,
-    /// The errors after which the store was found intact, without their numbers.
-    dismissed: HashSet<String>,
+    /// The errors that have caused an inspection, without their numbers, each with its time.
+    dismissed: HashMap<String, Instant>,
     defect: Option<Defect>,
 }
 
@@ -65,7 +68,7 @@ impl Rebuilder {
     pub fn new(context: &Context, file: PathBuf, mut restore: Restore, options: RebuildOptions) -> Rebuilder {
         restore.target = restore.target.canonicalize().unwrap_or(restore.target);
         let (context, owned_file) = (context.clone(), identity(&file).filter(|_| options.is_owner));
-        Rebuilder { context, file, restore, options, owned_file, dismissed: HashSet::new(), defect: None }
+        Rebuilder { context, file, restore, options, owned_file, dismissed: HashMap::new(), defect: None }
     }
 
     /// Records that this instance has become the prefix's writer, or has ceased to be.
@@ -97,22 +100,19 @@ impl Rebuilder {
         Ok(self.defect.is_some())
     }
 
-    /// Like `is_needed`, but checks the store if it may have caused one of these current errors.
+    /// Like `is_needed`, but inspects the store if one of these local errors is new.
     pub fn explains<'a>(&mut self, errors: impl IntoIterator<Item = &'a str>) -> Result<bool> {
-        let name = self.store().file_name().unwrap_or_default().to_string_lossy();
-        let is_suspect = |error: &&str| {
-            [&name, "corrupt", "malformed", "disk I/O"].iter().any(|word| error.contains(word))
-                && !has_other_cause(error)
-        };
-        let errors = errors.into_iter().filter(is_suspect);
-        let errors: HashSet<_> = errors.map(|error| error.replace(|c: char| c.is_ascii_hexdigit(), "")).collect();
-        self.options.checks_store |= !errors.is_subset(&self.dismissed);
-        self.dismissed = errors;
+        self.dismissed.retain(|_, time| time.elapsed() < INSPECTION_INTERVAL);
+        for error in errors.into_iter().map(|error| error.replace(|c: char| c.is_ascii_hexdigit(), "")) {
+            self.options.checks_store |= !self.dismissed.contains_key(&error);
+            self.dismissed.entry(error).or_insert_with(Instant::now);
+        }
         self.is_needed()
     }
 
-    /// Like `explains`, for the failure of a step.
-    pub fn explains_failure(&mut self, failure: &Failure) -> Result<bool> {
+    /// Like `explains`, for the failure of a step. With `blames_bucket`, `Unavailable`
+    /// is taken for an outage, which must not cost an inspection.
+    pub fn explains_failure(&mut self, failure: &Failure, blames_bucket: bool) -> Result<bool> {
         let is_expected = [Kind::Busy, Kind::Stale, Kind::Full, Kind::Interrupted].iter().any(|kind| failure.is(*kind));
         let has = |name| self.store().join(name).exists();
         // `maniac_follow(NULL)` also removes SOURCE, so only the operator can declare it lost.
@@ -121,7 +121,8 @@ impl Rebuilder {
             self.require(if has("log") { "the store has lost the name of its file" } else { "the store was deleted" });
             return self.is_needed();
         }
-        Ok(!is_expected && self.explains([failure.to_string().as_str()])?)
+        let has_other_cause = failure.is(Kind::NewerFormat) || blames_bucket && failure.is(Kind::Unavailable);
+        Ok(!is_expected && self.explains((!has_other_cause).then_some(failure.message.as_str()))?)
     }
 
     /// Makes a rebuild due, because the store is missing or has another history than the bucket.
@@ -191,7 +192,7 @@ impl Rebuilder {
         kept.iter().try_for_each(|kept| rename(store, kept))?;
         rename(&staged, store)?;
         log(&self.context, "warning", &store.display().to_string(), &format!("rebuilt {report}"));
-        (self.defect, self.dismissed) = (None, HashSet::new());
+        (self.defect, self.dismissed) = (None, HashMap::new());
         Ok(())
     }
 

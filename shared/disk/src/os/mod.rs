@@ -257,3 +257,14 @@ impl File for fs::File {
         Ok(Box::new(map::WordMap::new(self, writable)?))
     }
 }
+
+/// Returns true if a permission or a limit has caused the error, so that the file may be intact.
+pub fn is_denied_or_exhausted(error: &io::Error) -> bool {
+    use io::ErrorKind::{
+        FileTooLarge, OutOfMemory, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull, WouldBlock,
+    };
+    matches!(
+        error.kind(),
+        PermissionDenied | ReadOnlyFilesystem | StorageFull | QuotaExceeded | FileTooLarge | OutOfMemory | WouldBlock
+    ) || matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOLCK))
+}
