@@ -62,7 +62,7 @@ impl Records {
         let compare = || {
             let mut tracker = match cached_tracker {
                 Some((_, tracker)) => tracker,
-                None => Tracker::of_records(&before)?,
+                None => Tracker::with_selection(&before, Selection::Stored)?,
             };
             let captured = match entry.left_out.is_empty() {
                 true => tracker.capture(&before, &after, &pages)?,

@@ -8,7 +8,6 @@ use maniac_sqlite_format::{Changed, Database, SchemaChanges, SchemaRow, Table};
 use rustc_hash::FxHashSet;
 
 use crate::DiffError;
-use crate::extent::Side;
 use crate::leaves;
 use crate::overflow::{Chains, OverflowMap, explain_by_freelist, owner_by_ptrmap};
 use crate::page_hints::PageHints;
@@ -20,7 +19,7 @@ use crate::row_list::RowList;
 use crate::schema_match::{TableMatch, match_changes};
 use crate::segments::Cells;
 use crate::snapshots::{TableFilter, diff_all};
-use crate::table_pages::{TablePages, TableVisitor};
+use crate::table_pages::{Side, TablePages, TableVisitor};
 use crate::touched::Touched;
 use crate::tracked_schema::{SchemaStep, TrackedSchema, TrackedTable};
 use crate::tracker::{Captured, Step, Tracker, TrackerUpdate, Update, map_chains};
@@ -144,17 +143,6 @@ impl Tracker {
         Ok(counts)
     }
 
-    /// Captures like [`Tracker::capture`], but takes the new schema from an existing tracker.
-    pub(crate) fn capture_as(
-        &self,
-        old: &dyn PageSource,
-        new: &dyn PageSource,
-        dirty: &[PageNo],
-        newer: &Tracker,
-    ) -> Result<Captured, DiffError> {
-        self.capture_for(old, new, dirty, Options { newer: Some(newer), ..Options::default() })
-    }
-
     pub(crate) fn capture_for(
         &self,
         old: &dyn PageSource,
@@ -188,7 +176,7 @@ impl Tracker {
         // This is the database's first transaction, or a VACUUM has changed the page layout.
         let tracker = Box::new(match newer {
             Some(newer) => newer.clone(),
-            None => Tracker::start(new, self.schema.selection)?,
+            None => Tracker::with_selection(new, self.schema.selection)?,
         });
         let newer = tracker.schema.clone();
         let mut changeset = Vec::new();

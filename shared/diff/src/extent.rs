@@ -5,12 +5,13 @@
 //! unchanged. A row of a WITHOUT ROWID table is only looked for on the same page.
 
 use maniac_base::PageNo;
-use maniac_sqlite_format::{Cell, Database, FormatError};
+use maniac_sqlite_format::{Cell, FormatError};
 use rustc_hash::FxHashSet;
 
 use crate::DiffError;
 use crate::row_counts::RowCounts;
-use crate::tree_diff::{Segment, TreeDiff};
+use crate::table_pages::{Side, TablePages};
+use crate::tree_diff::Segment;
 
 /// The estimated size of the changes to one table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,13 +25,6 @@ pub struct Extent {
 /// The sample size: segments per snapshot, and cells per segment.
 const SEGMENTS: usize = 64;
 const CELLS: usize = 8;
-
-/// A b-tree in one of the two snapshots.
-#[derive(Clone, Copy)]
-pub(crate) struct Side<'a, 's> {
-    pub db: Option<&'a Database<'s>>,
-    pub root: Option<PageNo>,
-}
 
 /// Statistics of the sample from one snapshot.
 #[derive(Clone, Copy, Default)]
@@ -56,43 +50,47 @@ impl Sample {
     }
 }
 
-/// Estimates the changes to a b-tree. `by_rowid` is false for a WITHOUT ROWID table.
-pub(crate) fn extent(
-    old: Side<'_, '_>,
-    new: Side<'_, '_>,
-    diff: &TreeDiff,
-    by_rowid: bool,
-) -> Result<Extent, DiffError> {
-    let before = take_sample(old, new, (&diff.old, &diff.new), by_rowid, CELLS).map_err(DiffError::Old)?;
-    let after = take_sample(new, old, (&diff.new, &diff.old), by_rowid, CELLS).map_err(DiffError::New)?;
-    let deleted = before.extrapolate(diff.old.len(), before.missing);
-    let inserted = after.extrapolate(diff.new.len(), after.missing);
-    let rows = match by_rowid {
-        true => deleted + inserted + after.extrapolate(diff.new.len(), after.differing),
-        // An update appears as one deleted and one inserted row.
-        false => deleted.max(inserted),
-    };
-    Ok(Extent { rows, bytes: rows * (before.row_bytes() + after.row_bytes()) })
-}
+impl TablePages<'_, '_> {
+    /// Estimates the size of the changes.
+    pub fn extent(&self) -> Result<Extent, DiffError> {
+        let (&TablePages { old, new, diff, .. }, by_rowid) = (self, !self.table.without_rowid);
+        let before = take_sample(old, new, (&diff.old, &diff.new), by_rowid, CELLS).map_err(DiffError::Old)?;
+        let after = take_sample(new, old, (&diff.new, &diff.old), by_rowid, CELLS).map_err(DiffError::New)?;
+        let deleted = before.extrapolate(diff.old.len(), before.missing);
+        let inserted = after.extrapolate(diff.new.len(), after.missing);
+        let rows = match by_rowid {
+            true => deleted + inserted + after.extrapolate(diff.new.len(), after.differing),
+            // An update appears as one deleted and one inserted row.
+            false => deleted.max(inserted),
+        };
+        Ok(Extent { rows, bytes: rows * (before.row_bytes() + after.row_bytes()) })
+    }
 
-/// Estimates the changes by operation. It samples whole pages, so that it finds changes of every
-/// second row as well as of one row in each page.
-pub(crate) fn estimate(
-    old: Side<'_, '_>,
-    new: Side<'_, '_>,
-    diff: &TreeDiff,
-    by_rowid: bool,
-) -> Result<RowCounts, DiffError> {
-    // Leaves alternate with single interior cells, so a regular sample could miss all of them.
-    let leaves = |all: &[Segment]| all.iter().filter(|segment| segment.cell.is_none()).copied().collect::<Vec<_>>();
-    let (from, to) = (leaves(&diff.old), leaves(&diff.new));
-    let before = take_sample(old, new, (&from, &to), by_rowid, usize::MAX).map_err(DiffError::Old)?;
-    let after = take_sample(new, old, (&to, &from), by_rowid, usize::MAX).map_err(DiffError::New)?;
-    Ok(RowCounts {
-        inserts: after.extrapolate(to.len(), after.missing),
-        updates: after.extrapolate(to.len(), after.differing),
-        deletes: before.extrapolate(from.len(), before.missing),
-    })
+    /// Estimates the changes by operation. It samples whole pages, so that it finds changes of
+    /// every second row as well as of one row in each page.
+    pub fn estimate(&self) -> Result<RowCounts, DiffError> {
+        let (&TablePages { old, new, diff, .. }, by_rowid) = (self, !self.table.without_rowid);
+        // Leaves alternate with single interior cells, so a regular sample could miss all of them.
+        let leaves = |all: &[Segment]| all.iter().filter(|segment| segment.cell.is_none()).copied().collect::<Vec<_>>();
+        let (from, to) = (leaves(&diff.old), leaves(&diff.new));
+        let before = take_sample(old, new, (&from, &to), by_rowid, usize::MAX).map_err(DiffError::Old)?;
+        let after = take_sample(new, old, (&to, &from), by_rowid, usize::MAX).map_err(DiffError::New)?;
+        let inserts = after.extrapolate(to.len(), after.missing);
+        let updates = after.extrapolate(to.len(), after.differing);
+        let deletes = before.extrapolate(from.len(), before.missing);
+        // With a key other than the rowid, an update can look like a delete and an insert. A
+        // difference of less than a tenth between those is the error of the samples.
+        let moved = if self.shape.by_rowid { 0 } else { inserts.min(deletes) };
+        let net = |rows: u64| if rows - moved > moved / 10 { rows - moved } else { 0 };
+        Ok(RowCounts { inserts: net(inserts), updates: updates + moved, deletes: net(deletes) })
+    }
+
+    /// Returns true if comparing the rows costs little more than sampling them.
+    pub fn is_small(&self) -> Result<bool, DiffError> {
+        const MAX_SEGMENTS: usize = 256;
+        const MAX_BYTES: u64 = 1 << 20;
+        Ok(self.diff.old.len() + self.diff.new.len() <= MAX_SEGMENTS && self.extent()?.bytes <= MAX_BYTES)
+    }
 }
 
 fn take_sample(

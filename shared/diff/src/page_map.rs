@@ -9,7 +9,7 @@ const NONE: u32 = 0;
 /// Marks a root page.
 const ROOT: u32 = u32::MAX;
 /// SQLite's limit on the depth of a b-tree.
-const MAX_DEPTH: usize = 20;
+pub(crate) const MAX_DEPTH: usize = 20;
 
 /// The parent of each page, indexed by page number.
 ///

@@ -13,8 +13,8 @@ use maniac_sqlite_format::{
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::DiffError;
+use crate::capture::Options;
 use crate::error::is_invalid_content;
-use crate::overflow::OverflowMap;
 use crate::page_map::PageMap;
 use crate::schema_match::match_tables;
 use crate::snapshots::{rows_of_pair, schema_rows};
@@ -126,7 +126,8 @@ impl Readable {
             schema.share(self.schema());
             tracker.schema = self.tracker.schema.with(schema, &db).map_err(DiffError::New)?.into();
         }
-        let captured = self.tracker.capture_as(old, new, dirty, &tracker)?;
+        let options = Options { newer: Some(&tracker), ..Options::default() };
+        let captured = self.tracker.capture_for(old, new, dirty, options)?;
         Ok((captured.schema, captured.changeset))
     }
 
@@ -194,15 +195,7 @@ fn read(
     excluded: &[UnreadableTable],
 ) -> Result<Readable, FormatError> {
     let Some(db) = Database::open(source)? else {
-        let tracker = Tracker {
-            map: PageMap::default(),
-            schema: TrackedSchema::none(selection).into(),
-            schema_chains: OverflowMap::default(),
-            overflow: None,
-            header: None,
-            is_partial: false,
-        };
-        return Ok(Readable { tracker, unreadable: Vec::new() });
+        return Ok(Readable { tracker: Tracker::empty(selection), unreadable: Vec::new() });
     };
     let (mut schema, rows) = Schema::read_valid(&db)?;
     let owners = owners(&schema, &rows);

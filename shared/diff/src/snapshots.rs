@@ -6,13 +6,13 @@ use maniac_base::PageSource;
 use maniac_sqlite_format::{Database, Schema, Selection, Table};
 
 use crate::DiffError;
-use crate::extent::{Extent, Side};
+use crate::extent::Extent;
 use crate::overflow::Chains;
 use crate::page_map::{MapDelta, PageMap};
 use crate::row_diff::{RowDiffer, TableShape};
 use crate::row_list::RowList;
 use crate::schema_match::{TableMatch, match_tables};
-use crate::table_pages::{TablePages, TableVisitor};
+use crate::table_pages::{Side, TablePages, TableVisitor};
 use crate::touched::Touched;
 use crate::tree_diff::TreeDiffer;
 

@@ -75,42 +75,33 @@ impl Tracker {
     /// # Errors
     /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn new(source: &dyn PageSource) -> Result<Tracker, DiffError> {
-        Tracker::start(source, Selection::Changeset)
+        Tracker::with_selection(source, Selection::Changeset)
     }
 
-    /// Creates a tracker whose changesets, unlike SQLite's, include stored generated columns.
+    /// Creates a tracker whose changesets have other columns or keys than SQLite's.
     ///
     /// # Errors
-    /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
-    pub fn of_records(source: &dyn PageSource) -> Result<Tracker, DiffError> {
-        Tracker::start(source, Selection::Stored)
-    }
-
-    /// Creates a tracker whose changesets identify rows by their rowid, unless a table has none.
-    ///
-    /// # Errors
-    /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
-    pub fn by_rowid(source: &dyn PageSource) -> Result<Tracker, DiffError> {
-        Tracker::start(source, Selection::ByRowid)
-    }
-
-    pub(crate) fn start(source: &dyn PageSource, selection: Selection) -> Result<Tracker, DiffError> {
+    /// See [`Tracker::new`].
+    pub fn with_selection(source: &dyn PageSource, selection: Selection) -> Result<Tracker, DiffError> {
         Tracker::with_map(source, selection, PageMap::build)
     }
 
     pub(crate) fn with_map(source: &dyn PageSource, selection: Selection, map: MapPages) -> Result<Tracker, DiffError> {
-        let tracker = match Database::open(source).map_err(DiffError::Old)? {
-            Some(db) => Tracker::build(&db, selection, map).map_err(DiffError::Old)?,
-            None => Tracker {
-                map: PageMap::default(),
-                schema: Arc::new(TrackedSchema::none(selection)),
-                schema_chains: OverflowMap::default(),
-                overflow: None,
-                header: None,
-                is_partial: false,
-            },
-        };
-        Ok(tracker)
+        let Some(db) = Database::open(source).map_err(DiffError::Old)? else { return Ok(Tracker::empty(selection)) };
+        let build = || Tracker::of(&db, TrackedSchema::read(&db, selection)?, map_chains(&db, [PageNo(1)])?, map);
+        build().map_err(DiffError::Old)
+    }
+
+    /// Returns the tracker of an empty database.
+    pub(crate) fn empty(selection: Selection) -> Tracker {
+        Tracker {
+            map: PageMap::default(),
+            schema: Arc::new(TrackedSchema::none(selection)),
+            schema_chains: OverflowMap::default(),
+            overflow: None,
+            header: None,
+            is_partial: false,
+        }
     }
 
     /// Creates a partial tracker for a single comparison. The caller guarantees that only the given
@@ -138,10 +129,6 @@ impl Tracker {
             Ok(Tracker { is_partial: true, ..Tracker::of(&db, schema, schema_chains, PageMap::build)? })
         };
         build().map_err(DiffError::Old)
-    }
-
-    fn build(db: &Database<'_>, selection: Selection, map: MapPages) -> Result<Tracker, FormatError> {
-        Tracker::of(db, TrackedSchema::read(db, selection)?, map_chains(db, [PageNo(1)])?, map)
     }
 
     fn of(

@@ -15,7 +15,7 @@ use maniac_sqlite_format::{Database, FormatError, TreePage};
 use rustc_hash::FxHashSet;
 
 use crate::DiffError;
-use crate::page_map::{MapDelta, PageMap, Parent};
+use crate::page_map::{MAX_DEPTH, MapDelta, PageMap, Parent};
 use crate::touched::Touched;
 
 /// A run of rows: all cells of a leaf, or one cell of an interior index page.
@@ -31,9 +31,6 @@ pub(crate) struct TreeDiff {
     pub old: Vec<Segment>,
     pub new: Vec<Segment>,
 }
-
-/// SQLite's limit on the depth of a b-tree.
-const MAX_DEPTH: usize = 20;
 
 pub(crate) struct TreeDiffer<'a, 's> {
     pub map: &'a PageMap,

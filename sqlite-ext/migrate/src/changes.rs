@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use maniac_changeset::{Item, Reader};
 use maniac_diff::Tracker;
 use maniac_history::{HistoryError, Schema};
+use maniac_sqlite_format::Selection;
 use maniac_store::Snapshot;
 
 use crate::error::Result;
@@ -28,7 +29,7 @@ pub struct ChangeFinder {
 
 impl ChangeFinder {
     pub fn new(snapshot: Snapshot) -> Result<ChangeFinder> {
-        let tracker = Tracker::by_rowid(&snapshot)
+        let tracker = Tracker::with_selection(&snapshot, Selection::ByRowid)
             .map_err(|source| HistoryError::Diff { version: snapshot.version(), source })?;
         Ok(ChangeFinder { snapshot, tracker })
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashSet};
 use maniac_base::{PageError, PageNo, PageSource, Value};
 use maniac_changeset::{Item, Reader};
 use maniac_diff::{TableFilter, Tracker};
-use maniac_sqlite_format::{Schema, SchemaRow, quote_identifier, tokens};
+use maniac_sqlite_format::{Schema, SchemaRow, Selection, quote_identifier, tokens};
 use maniac_store::Snapshot;
 
 use super::{Field, Relation, Rows, Type};
@@ -44,7 +44,7 @@ pub fn diff_sql(from: &Snapshot, to: &Snapshot, only: Option<String>) -> Result<
     });
     let list = |source: &dyn PageSource, pages: &[PageNo], tables: &HashSet<String>| {
         let is_wanted: TableFilter<'_> = &mut |table, _| tables.contains(&table.name.to_ascii_lowercase());
-        let listed = Tracker::by_rowid(source)
+        let listed = Tracker::with_selection(source, Selection::ByRowid)
             .and_then(|tracker| tracker.list_rows(source, &ScannedSnapshot::new(to), pages, Some(is_wanted)));
         listed.map(|(_, rows)| rows).map_err(|source| HistoryError::Diff { version: to.version(), source })
     };
