@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use maniac_base::Value;
+use maniac_sqlite_format::quote_literal;
 
 /// SQLite limits the depth of an expression, so longer concatenations are nested.
 const MAX_OPERANDS: usize = 50;
@@ -49,7 +50,7 @@ fn text(text: &str) -> String {
     let mut specials = text.chars().filter(|letter| is_special(*letter));
     let mut operands = Vec::new();
     for part in text.split(is_special) {
-        operands.push(format!("'{}'", part.replace('\'', "''")));
+        operands.push(quote_literal(part));
         operands.extend(specials.next().map(|letter| format!("char({})", u32::from(letter))));
     }
     while operands.len() > 1 {

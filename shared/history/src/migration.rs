@@ -39,9 +39,10 @@ impl Role {
         scoped.trim_start_matches(|c: char| c.is_ascii_digit() || c == '/').strip_prefix(self.prefix())
     }
 
-    /// Returns the name of a migration's branch with this role.
-    pub fn branch(self, scope: Option<BranchId>, name: &str) -> String {
-        let scope = scope.map(|source| format!("{}/", source.0)).unwrap_or_default();
+    /// Returns the name of a migration's branch with this role. It includes the id of the
+    /// migrated branch, unless that is `main`.
+    fn branch(self, source: BranchId, name: &str) -> String {
+        let scope = if source == BranchId::MAIN { String::new() } else { format!("{}/", source.0) };
         format!("{RESERVED_PREFIX}{scope}{}{name}", self.prefix())
     }
 }
@@ -84,8 +85,6 @@ pub struct Record {
     pub name: String,
     /// The branch that is migrated.
     pub source: BranchId,
-    /// True if the names of its branches include the id of the source.
-    pub is_scoped: bool,
     /// The SQL script.
     pub script: String,
     /// The last state that was saved.
@@ -110,24 +109,18 @@ impl Record {
 
     /// Returns `None` if `source` has no such migration, or its creation was interrupted.
     pub fn read(store: &Arc<Store>, source: BranchId, name: &str) -> Result<Option<Record>, HistoryError> {
-        for scope in [None, Some(source)] {
-            let branch = find_branch(store, &Role::State.branch(scope, name))?;
-            if let Some(branch) = branch.filter(|branch| branch.parent == Some(source)) {
-                return Record::of_branch(store, &branch);
-            }
-        }
-        Ok(None)
+        let branch = find_branch(store, &Role::State.branch(source, name))?;
+        branch.map_or(Ok(None), |branch| Record::of_branch(store, &branch))
     }
 
     fn of_branch(store: &Arc<Store>, branch: &Branch) -> Result<Option<Record>, HistoryError> {
         let Some(name) = Role::State.migration_of(&branch.name).filter(|_| branch.commits > 0) else {
             return Ok(None);
         };
-        let is_scoped = branch.name != Role::State.branch(None, name);
         let snapshot = store.newest_snapshot(branch.id)?.1;
         let mut found = None;
         if let Some(table) = sound_schema_of(&snapshot)?.table("maniac_migration") {
-            each_row(&snapshot, table, &mut |_, values| found = Record::of_row(store, name, is_scoped, &values))?;
+            each_row(&snapshot, table, &mut |_, values| found = Record::of_row(store, name, &values))?;
         }
         let mut record = found.ok_or_else(|| HistoryError::MigrationRecord { branch: branch.name.clone() })?;
         // The process may have ended between the switch and its record.
@@ -137,29 +130,29 @@ impl Record {
         Ok(Some(record))
     }
 
-    fn of_row(store: &Arc<Store>, name: &str, is_scoped: bool, values: &[Value<'_>]) -> Option<Record> {
-        // The record of an older release ends after the error.
-        let [_, source, script, state, percent, error, more @ ..] = values else { return None };
+    fn of_row(store: &Arc<Store>, name: &str, values: &[Value<'_>]) -> Option<Record> {
+        let [_, source, script, state, percent, error, foreign_keys, started_ms, warnings, ..] = values else {
+            return None;
+        };
         let text = |value: &Value<'_>| value.as_str().map(str::to_owned);
         let state = text(state)?;
         Some(Record {
             store: store.clone(),
             name: name.to_owned(),
             source: BranchId(source.as_integer()?.try_into().ok()?),
-            is_scoped,
             script: text(script)?,
             state: State::NAMES.into_iter().find(|(_, name)| *name == state).map_or(State::Failed, |(state, _)| state),
             percent: percent.as_integer()?.try_into().ok()?,
             error: text(error),
-            foreign_keys: more.first().and_then(Value::as_integer) == Some(1),
-            started_ms: more.get(1).and_then(Value::as_integer).unwrap_or_else(|| store.now_ms()),
-            warnings: more.get(2).and_then(text).unwrap_or_default().lines().map(str::to_owned).collect(),
+            foreign_keys: foreign_keys.as_integer() == Some(1),
+            started_ms: started_ms.as_integer()?,
+            warnings: text(warnings)?.lines().map(str::to_owned).collect(),
         })
     }
 
     /// Returns the name of one of the migration's branches.
     pub fn branch(&self, role: Role) -> String {
-        role.branch(self.is_scoped.then_some(self.source), &self.name)
+        role.branch(self.source, &self.name)
     }
 
     /// Returns the content before and after the cutover, if the migration is completed.

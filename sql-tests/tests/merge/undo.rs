@@ -1,4 +1,4 @@
-//! Undoing in followed files. The cases are in `hosts/undo.py`, `hosts/undo_programs.py` and
+//! Undo in followed files. The cases are in `hosts/undo.py`, `hosts/undo_programs.py` and
 //! `hosts/followed_programs.py`.
 
 use maniac_sql_tests::python::run_cases;

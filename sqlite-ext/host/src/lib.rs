@@ -11,6 +11,7 @@ mod error;
 mod foreign_key;
 mod messages;
 pub mod private_connection;
+pub mod syntax;
 mod temp_triggers;
 mod transaction;
 mod values;
@@ -21,7 +22,7 @@ pub use error::HostError;
 pub use foreign_key::{ForeignKey, ReferentialAction};
 pub use messages::{Cause, error_in_object, is_constraint, is_refusal, needs_extension};
 pub use transaction::Atomic;
-pub use values::{base_value, sql_value};
+pub use values::{base_value, encoded, row_values, sql_value};
 
 #[cfg(test)]
 mod tests;

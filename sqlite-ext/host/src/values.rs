@@ -1,6 +1,7 @@
 //! Converts between rusqlite's values and those of changesets.
 
 use maniac_base::Value;
+use maniac_changeset::push_value;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
 /// Borrows a value as the parameter of a statement.
@@ -23,4 +24,16 @@ pub fn base_value(value: ValueRef<'_>) -> Value<'_> {
         ValueRef::Text(bytes) => Value::Text(bytes.into()),
         ValueRef::Blob(bytes) => Value::Blob(bytes.into()),
     }
+}
+
+/// Copies the values of a result row.
+pub fn row_values(row: &rusqlite::Row<'_>) -> Vec<Value<'static>> {
+    (0..row.as_ref().column_count()).map(|n| base_value(row.get_ref_unwrap(n)).into_owned()).collect()
+}
+
+/// Encodes values as the record of a changeset, whose bytes are equal for equal values.
+pub fn encoded<'r, 'v: 'r>(values: impl IntoIterator<Item = &'r Value<'v>>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    values.into_iter().for_each(|value| push_value(&mut bytes, value));
+    bytes
 }

@@ -47,7 +47,7 @@ const AMBIGUOUS_NAME: &str = "migrations";
 const COMMON_COLUMNS: [&str; 4] = ["name", "applied_at", "id", "migration_set"];
 
 fn entry(table: &Table) -> Option<Option<&'static str>> {
-    let has = |name: &str| table.columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
+    let has = |name: &str| table.position(name).is_some();
     if table.name.ends_with("_migrations")
         && COMMON_COLUMNS[..2].iter().all(|name| has(name))
         && COMMON_COLUMNS.iter().filter(|name| has(name)).count() == table.columns.len()

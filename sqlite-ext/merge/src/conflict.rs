@@ -5,9 +5,10 @@ use maniac_changeset::Op;
 use maniac_history::{JsonObject, TableRow};
 
 /// The `on_conflict` policy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Policy {
     /// Roll back all changes.
+    #[default]
     Abort,
     /// The incoming changes win.
     Theirs,

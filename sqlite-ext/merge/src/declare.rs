@@ -1,6 +1,6 @@
 //! Implements `maniac_merge_rule`, which checks a rule and writes it to `maniac_merge_rules`.
 
-use maniac_sqlite_format::{Encoding, SchemaRow, Table, TableKind};
+use maniac_sqlite_format::{Encoding, Table};
 use maniac_sqlite_host::{Atomic, Vfs};
 use rusqlite::{Connection, OptionalExtension};
 
@@ -15,7 +15,7 @@ const INSERT: &str = "INSERT INTO main.maniac_merge_rules VALUES (?1, ?2, ?3, ?4
 const DELETE: &str = "DELETE FROM main.maniac_merge_rules \
      WHERE table_name || CASE column_name WHEN '' THEN '' ELSE '.' END || column_name = ? COLLATE NOCASE";
 const DEFINITION: &str =
-    "SELECT name, rootpage, sql FROM main.sqlite_master WHERE type = 'table' AND rootpage AND name = ? COLLATE NOCASE";
+    "SELECT name, sql FROM main.sqlite_master WHERE type = 'table' AND rootpage AND name = ? COLLATE NOCASE";
 
 /// Declares a rule for `target`, which is `table` or `table.column`. `None` removes the target's
 /// rules. Returns the number of changed rules. The change is part of any open transaction.
@@ -53,11 +53,7 @@ fn resolve<'t>(db: &Connection, target: &'t str) -> Result<Option<(Table, &'t st
 
 /// Reads a table through the connection, because its transaction may have created the table.
 fn definition(db: &Connection, name: &str) -> Result<Option<Table>> {
-    let read = |row: &rusqlite::Row<'_>| {
-        let (name, table_name, root, sql) = (row.get(0)?, row.get(0)?, row.get(1)?, row.get(2)?);
-        Ok(SchemaRow { rowid: 0, kind: "table".into(), name, table_name, root, sql })
-    };
-    let row = db.query_row(DEFINITION, [name], read).optional()?;
-    let table = row.map(|row| Table::from_row(&row, TableKind::Ordinary, Encoding::default()));
+    let row: Option<(String, String)> = db.query_row(DEFINITION, [name], |row| row.try_into()).optional()?;
+    let table = row.map(|(name, sql)| Table::from_sql(&name, &sql, Encoding::default()));
     table.transpose().map_err(MergeError::BadArgument)
 }

@@ -37,6 +37,9 @@ pub enum MergeError {
     /// The changes of a table do not fit the database.
     #[error("table {table}: {reason}")]
     TableMismatch { table: String, reason: &'static str },
+    /// The definition of a unique index cannot be parsed, so its violations cannot be resolved.
+    #[error("nothing changed, because the syntax of this index is not understood: {0}")]
+    UnknownSyntax(String),
     /// This SQLite could harm a followed file.
     #[error("{} was not changed, because {reason}. Run the undo's SQL with the application's own library", file.display())]
     UnsafeFile { file: std::path::PathBuf, reason: String },

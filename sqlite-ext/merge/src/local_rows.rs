@@ -13,7 +13,7 @@ use maniac_base::{PageNo, PageSource};
 use maniac_connection::{BranchWriter, ConnectionError};
 use maniac_history::difference_in_pieces;
 use maniac_history::settings::Settings;
-use maniac_sqlite_format::{Table, quote_identifier};
+use maniac_sqlite_format::{Table, quote_identifier, quote_literal};
 use maniac_sqlite_host::private_connection::{to_branch, to_snapshot};
 use maniac_sqlite_host::{Branch, is_refusal};
 use maniac_store::{Durability, STAGING_BRANCH, Snapshot, StoreError, Transaction, VersionRef};
@@ -119,11 +119,11 @@ impl LocalRows {
 
     /// Returns the tables that have local rows, each with the clause that selects those.
     fn selections(&self) -> Result<Vec<(Arc<Table>, String)>> {
-        let names = Vec::from_iter(self.tables.iter().map(|table| table.name.replace('\'', "''"))).join("', '");
+        let names = Vec::from_iter(self.tables.iter().map(|table| quote_literal(&table.name))).join(", ");
         let schema = schema_of(&self.snapshot)?;
-        let internal = BOOKKEEPING.iter().filter_map(|(table, column)| {
-            Some((schema.table(table)?.clone(), format!("WHERE {column} IN ('{names}')")))
-        });
+        let internal = BOOKKEEPING
+            .iter()
+            .filter_map(|(table, column)| Some((schema.table(table)?.clone(), format!("WHERE {column} IN ({names})"))));
         Ok(self.tables.iter().map(|table| (table.clone(), String::new())).chain(internal).collect())
     }
 }

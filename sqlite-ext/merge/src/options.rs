@@ -8,9 +8,10 @@ use crate::planner::{Rename, Scope};
 use crate::rules::Rule;
 
 /// The tables in which a row gets a new id if both sides have inserted a row under one id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Renumbers {
     /// Those with the rule 'renumber'.
+    #[default]
     Declared,
     /// All tables, as the option 'renumber' asks.
     All,
@@ -19,7 +20,7 @@ pub enum Renumbers {
 }
 
 /// The caller's choices for a merge.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Options {
     pub(crate) policy: Policy,
     pub(crate) renumbers: Renumbers,
@@ -46,16 +47,14 @@ impl Options {
     /// # Errors
     /// `BadArgument` for an unknown word or rule, or for several policies.
     pub fn parse(text: Option<&str>) -> Result<Options> {
-        let (mut policies, mut is_dry_run, mut renumbers) = (Vec::new(), false, Renumbers::Declared);
-        let (mut allows_several, mut merges_schemas, mut is_forced) = (false, false, false);
-        let mut rules = Vec::new();
+        let (mut options, mut policies) = (Options::default(), Vec::new());
         for word in text.into_iter().flat_map(words) {
             if let Some((target, rule)) = word.split_once('=') {
                 match Rule::parse(rule).map_err(MergeError::BadArgument)? {
                     Rule::Local => {
                         return Err(MergeError::BadArgument("declare 'local' with maniac_merge_rule".into()));
                     }
-                    rule => rules.push((target.trim().to_owned(), rule)),
+                    rule => options.rules.push((target.trim().to_owned(), rule)),
                 }
                 continue;
             }
@@ -63,11 +62,11 @@ impl Options {
                 "abort" => policies.push(Policy::Abort),
                 "theirs" => policies.push(Policy::Theirs),
                 "ours" => policies.push(Policy::Ours),
-                "renumber" => renumbers = Renumbers::All,
-                "dry run" => is_dry_run = true,
-                "merge schemas" => merges_schemas = true,
-                "force" => is_forced = true,
-                "several" => allows_several = true,
+                "renumber" => options.renumbers = Renumbers::All,
+                "dry run" => options.is_dry_run = true,
+                "merge schemas" => options.merges_schemas = true,
+                "force" => options.is_forced = true,
+                "several" => options.allows_several = true,
                 other => {
                     return Err(MergeError::BadArgument(format!(
                         "on_conflict must be 'abort', 'ours' or 'theirs', not '{other}'; it can also list 'renumber', \
@@ -81,18 +80,7 @@ impl Options {
                 "on_conflict can have only one of 'abort', 'ours' and 'theirs'".into(),
             ));
         }
-        Ok(Options {
-            policy: policies.pop().unwrap_or(Policy::Abort),
-            renumbers,
-            is_dry_run,
-            renames: Vec::new(),
-            rules,
-            allows_several,
-            is_forced,
-            may_repeat: false,
-            merges_schemas,
-            scope: None,
-        })
+        Ok(Options { policy: policies.pop().unwrap_or_default(), ..options })
     }
 
     /// Adds the renames of a JSON object.

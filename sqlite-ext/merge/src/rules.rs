@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use maniac_base::Value;
-use maniac_diff::{list_table, match_tables};
-use maniac_history::{HistoryError, Pieces};
+use maniac_history::each_row;
 use maniac_sqlite_format::{
-    Affinity, Encoding, Generated, ModuleCall, Schema, SchemaRow, Table, TableKind, Token, TokenKind, tokens,
+    Affinity, Encoding, Generated, ModuleCall, Schema, Table, TableKind, Token, TokenKind, tokens,
 };
 use maniac_sqlite_host::{ForeignKey, ReferentialAction};
 use maniac_store::Snapshot;
@@ -17,7 +16,6 @@ use rusqlite::Connection;
 use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
 use crate::schema_cache::schema_of;
-use crate::spool::each;
 
 /// The name of the table that holds the rules.
 pub const RULES_TABLE: &str = "maniac_merge_rules";
@@ -93,8 +91,8 @@ impl Rule {
     }
 
     /// Fails with the reason if the rule does not fit a column, or the table if `column` is empty.
-    pub(crate) fn check(&self, table: &Table, column: &str) -> std::result::Result<(), String> {
-        let find = |name: &str| match table.columns.iter().position(|known| known.name.eq_ignore_ascii_case(name)) {
+    pub fn check(&self, table: &Table, column: &str) -> std::result::Result<(), String> {
+        let find = |name: &str| match table.position(name) {
             None => Err(format!("{} has no column {name}", table.name)),
             Some(n) if table.key_position(n) != 0 && matches!(&*self.kind(), VALUES | DEFAULT) => {
                 Err(format!("{name} is part of the primary key"))
@@ -141,9 +139,8 @@ const DEFAULT: &str = "default";
 
 /// Evaluates a literal as the default of a column is evaluated.
 fn literal(sql: &str) -> Option<Value<'static>> {
-    let (name, sql) = ("t".to_owned(), Some(format!("CREATE TABLE t(c DEFAULT {sql})")));
-    let row = SchemaRow { rowid: 0, kind: "table".into(), table_name: name.clone(), name, root: 0, sql };
-    let column = Table::from_row(&row, TableKind::Ordinary, Encoding::default()).ok()?.columns.pop()?;
+    let sql = format!("CREATE TABLE t(c DEFAULT {sql})");
+    let column = Table::from_sql("t", &sql, Encoding::default()).ok()?.columns.pop()?;
     column.default.is_some().then(|| column.default_value())
 }
 
@@ -205,39 +202,29 @@ impl Rules {
     /// Returns the known rules, and the error for an unknown one.
     fn parse(snapshot: &Snapshot) -> Result<(Rules, Option<MergeError>)> {
         let schema = schema_of(snapshot)?;
-        if schema.table(RULES_TABLE).is_none() {
+        let Some(stored) = schema.table(RULES_TABLE).filter(|table| table.is_tracked()) else {
             return Ok(Default::default());
-        }
-        let (pairs, mut rows) = (match_tables(&Schema::default(), &schema), Vec::new());
-        for pair in pairs.iter().filter(|pair| pair.new.as_ref().is_some_and(|table| table.name == RULES_TABLE)) {
-            let failed = |source| HistoryError::Diff { version: snapshot.version(), source };
-            let listed = list_table(snapshot, snapshot, pair).map_err(failed)?;
-            for piece in Pieces::Listed(listed, Box::new([snapshot.clone(), snapshot.clone()])) {
-                each(&piece?, |_, insert| {
-                    let mut texts = insert.keyed().values().map(|value| Some(value?.as_str()?.to_owned()));
-                    rows.push(std::array::from_fn(|_| texts.next().flatten().unwrap_or_default()));
-                })?;
-            }
-        }
+        };
         let (mut rules, mut unknown) = (BTreeMap::new(), None);
-        for [table, column, _, text] in rows {
-            match Rule::parse(&text) {
+        each_row(snapshot, stored, &mut |_, values| {
+            let [table, column, text] = [0, 1, 3].map(|n| values.get(n).and_then(Value::as_str).unwrap_or_default());
+            match Rule::parse(text) {
                 Ok(rule) => {
                     drop(rules.insert((table.to_ascii_lowercase(), column.to_ascii_lowercase(), rule.kind()), rule))
                 }
-                Err(reason) => unknown = Some(bad_rule(&table, &column, reason)),
+                Err(reason) => unknown = Some(bad_rule(table, column, reason)),
             }
-        }
+        })?;
         Ok((Rules(rules), unknown))
     }
 
     /// Like [`Rules::read`], but skips unknown rules, which a later version may have removed.
-    pub(crate) fn known(snapshot: &Snapshot) -> Result<Rules> {
+    pub fn known(snapshot: &Snapshot) -> Result<Rules> {
         Rules::parse(snapshot).map(|(rules, _)| rules)
     }
 
     /// Returns the rules that hold after a merge, which are also those that the merge follows.
-    pub(crate) fn merged(base: &Snapshot, ours: &Snapshot, theirs: &Snapshot, policy: Policy) -> Result<Rules> {
+    pub fn merged(base: &Snapshot, ours: &Snapshot, theirs: &Snapshot, policy: Policy) -> Result<Rules> {
         let Rules(base) = Rules::known(base)?;
         let (Rules(ours), Rules(theirs)) = (Rules::read(ours)?, Rules::read(theirs)?);
         let entries = ours.keys().chain(theirs.keys()).filter_map(|key| {
@@ -249,7 +236,7 @@ impl Rules {
     }
 
     /// Adds the rules of one call, which replace declared ones. Each must fit one of the sides.
-    pub(crate) fn with(mut self, given: &[(String, Rule)], sides: [&Snapshot; 2]) -> Result<Rules> {
+    pub fn with(mut self, given: &[(String, Rule)], sides: [&Snapshot; 2]) -> Result<Rules> {
         for (target, rule) in given {
             let fit = |schema: &Schema| {
                 let found = splits(target).find(|(table, _)| schema.table(table).is_some());
@@ -265,23 +252,23 @@ impl Rules {
     }
 
     /// Removes the rules 'local', because an undo stays within one database.
-    pub(crate) fn without_local(mut self) -> Rules {
+    pub fn without_local(mut self) -> Rules {
         self.0.retain(|_, rule| *rule != Rule::Local);
         self
     }
 
     /// Returns the columns of the table's rule 'identified by'.
-    pub(crate) fn identity(&self, table: &str) -> Option<&[String]> {
+    pub fn identity(&self, table: &str) -> Option<&[String]> {
         if let Rule::IdentifiedBy(columns) = self.get(table, "", IDENTITY)? { Some(columns) } else { None }
     }
 
     /// Returns the value of the column's rule 'default'.
-    pub(crate) fn default_of(&self, table: &str, column: &str) -> Option<Value<'static>> {
+    pub fn default_of(&self, table: &str, column: &str) -> Option<Value<'static>> {
         if let Rule::Default(value) = self.get(table, column, DEFAULT)? { literal(value) } else { None }
     }
 
     /// Returns the table, its key and the column of the index, if a rule 'indexed by' names the index.
-    pub(crate) fn indexed_by(&self, index: &str) -> Option<(&str, &str, Option<&str>)> {
+    pub fn indexed_by(&self, index: &str) -> Option<(&str, &str, Option<&str>)> {
         self.iter().find_map(|(table, key, rule)| match rule {
             Rule::IndexedBy(name, column) if name.eq_ignore_ascii_case(index) => Some((table, key, column.as_deref())),
             _ => None,
@@ -309,7 +296,7 @@ impl Rules {
     }
 
     /// Returns the rules 'references' that fit a schema, as foreign keys without actions.
-    pub(crate) fn references(&self, schema: &Schema) -> impl Iterator<Item = ForeignKey> {
+    pub fn references(&self, schema: &Schema) -> impl Iterator<Item = ForeignKey> {
         self.iter().filter_map(|(table, column, rule)| {
             let Rule::References(parent) = rule else { return None };
             let child = schema.table(table).filter(|child| rule.check(child, column).is_ok())?;
@@ -325,7 +312,7 @@ impl Rules {
     }
 
     /// Returns the foreign keys of `db`, which has this schema, and those that the rules add.
-    pub(crate) fn foreign_keys(&self, db: &Connection, schema: &Schema) -> rusqlite::Result<Vec<ForeignKey>> {
+    pub fn foreign_keys(&self, db: &Connection, schema: &Schema) -> rusqlite::Result<Vec<ForeignKey>> {
         Ok(ForeignKey::all(db, "main")?.into_iter().chain(self.references(schema)).collect())
     }
 
@@ -373,11 +360,9 @@ impl Rules {
 
 /// Returns true if `table` has a foreign key to `other`, or is a full-text index of it.
 fn depends_on(table: &Table, other: &str) -> bool {
-    let is_virtual = matches!(table.kind, TableKind::Virtual { .. });
-    tokens(&table.sql).unwrap_or_default().windows(3).any(|words| {
-        (words[1].is("references") || is_virtual && words[0].is("content") && words[1].is_sign("="))
-            && words[2].unquoted().eq_ignore_ascii_case(other)
-    })
+    let arguments = ModuleCall::parse(&table.sql).into_iter().flat_map(|call| call.arguments);
+    let mut contents = arguments.filter(|one| one.name.eq_ignore_ascii_case("content")).filter_map(|one| one.value);
+    table.refers_to(other) || contents.any(|name| name.eq_ignore_ascii_case(other))
 }
 
 /// Returns the error for a stored rule that cannot be followed.

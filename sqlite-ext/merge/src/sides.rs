@@ -133,7 +133,7 @@ impl<'m> Sides<'m> {
         Ok(sides)
     }
 
-    /// Reduces the merge bases to one in the schema version of both sides, and gives each row one id.
+    /// Reduces the bases to one in the schema version of both sides, and gives each row one id.
     fn match_rows(&mut self, merge: MergeBasesWith<'_>) -> Result<()> {
         let (snapshots, is_pull) =
             ([&self.bases.newest, &self.ours, &self.theirs], matches!(self.source, Source::Origin));

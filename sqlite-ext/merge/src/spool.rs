@@ -169,6 +169,17 @@ impl Spool {
         self.pieces().try_for_each(|piece| each(&self.read(piece)?, &mut *call))
     }
 
+    /// Like [`Spool::for_each`], but makes no call after the first one that fails.
+    pub fn try_for_each(&self, call: &mut dyn FnMut(TableHeader<'_>, Change<'_>) -> Result<()>) -> Result<()> {
+        let mut outcome = Ok(());
+        self.for_each(&mut |header, change| {
+            if outcome.is_ok() {
+                outcome = call(header, change);
+            }
+        })?;
+        outcome
+    }
+
     /// Returns the changes that `is_wanted` accepts, as a changeset in memory.
     pub fn select(&self, is_wanted: &mut dyn FnMut(&TableHeader<'_>, &Change<'_>) -> bool) -> Result<Vec<u8>> {
         let mut selected = Spool::default();

@@ -97,20 +97,11 @@ impl<'o> Migration<'o> {
             }
             return Ok(Migration { record, vfs: branch.vfs, observer, _lock });
         }
-        let is_scoped = match Record::read(store, branch.id, name)? {
-            Some(replaced) => replaced.is_scoped,
-            // An older release may have given the short names to a migration of another branch.
-            None => {
-                let short = find_branch(store, &Role::State.branch(None, name))?;
-                short.and_then(|state| state.parent).unwrap_or(BranchId::MAIN) != branch.id
-            }
-        };
         let (name, script, state) = (name.to_owned(), script.to_owned(), State::Created);
         let mut record = Record {
             store: store.clone(),
             name,
             source: source.branch(),
-            is_scoped,
             script,
             state,
             percent: 0,
@@ -272,10 +263,12 @@ impl<'o> Migration<'o> {
         let (plan, db) = (plan(&self.record, &source)?, to_branch(fork.store(), fork.branch())?);
         let atomic = Atomic::begin(&db, self.vfs, true)?;
         let (total, mut done, mut saved) =
-            (plan.statements.iter().filter_map(Statement::scanned_table).count().max(1), 0, Instant::now());
+            (plan.statements.iter().flat_map(|statement| &statement.scanned_table).count().max(1), 0, Instant::now());
         for statement in &plan.statements {
-            let (expected, mut steps) =
-                (statement.scanned_table().map_or(f64::INFINITY, |table| estimate_steps(&db, statement, &table)), 0.0);
+            let (expected, mut steps) = (
+                statement.scanned_table.as_ref().map_or(f64::INFINITY, |table| estimate_steps(&db, statement, table)),
+                0.0,
+            );
             let mut tick = || {
                 steps += f64::from(STEP);
                 self.record.percent =
@@ -290,7 +283,7 @@ impl<'o> Migration<'o> {
                 (self.observer.should_continue)()
             };
             watch(&db, &mut tick, || statement.run(&db))?;
-            done += usize::from(statement.scanned_table().is_some());
+            done += usize::from(statement.scanned_table.is_some());
         }
         Ok(atomic.commit_merge(&source)?)
     }

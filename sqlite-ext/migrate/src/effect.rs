@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use maniac_history::schema_of;
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_sqlite_host::sql_value;
+use maniac_sqlite_host::{encoded, row_values, sql_value};
 use maniac_store::Snapshot;
 use rusqlite::{Connection, OptionalExtension, Statement, params_from_iter};
 
 use crate::changes::{ChangeFinder, objects_of};
 use crate::error::{MigrateError, Result};
-use crate::layout::{Key, Layout, encoded, owned_values};
+use crate::layout::{Key, Layout};
 use crate::scratch::{HEADER_FIELDS, header_field};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -114,8 +114,8 @@ fn compare_rows(dbs: &[Connection], table: &str, should_continue: &dyn Fn() -> b
         return Ok(findings);
     }
     // VACUUM and rebuilds keep declared keys, but not hidden rowids.
-    let is_declared = !declared_key(&layouts[BEFORE]).is_empty();
-    let key_of = |layout: &Layout| if is_declared { declared_key(layout) } else { layout.key() };
+    let is_declared = !layouts[BEFORE].declared_key().is_empty();
+    let key_of = |layout: &Layout| if is_declared { layout.declared_key() } else { layout.key() };
     let (table, key_len, mut lookups) = (quote_identifier(table), key_of(&layouts[BEFORE]).len(), Vec::new());
     for (db, layout) in dbs.iter().zip(&layouts) {
         let (key, own) = (key_of(layout), layout.values());
@@ -125,7 +125,7 @@ fn compare_rows(dbs: &[Connection], table: &str, should_continue: &dyn Fn() -> b
     }
     for side in [BEFORE, AFTER].into_iter().filter(|side| key_of(&layouts[*side]).len() == key_len) {
         let mut select = dbs[side].prepare(&format!("SELECT {} FROM {table}", key_of(&layouts[side]).join(", ")))?;
-        for key in select.query_map([], |row| Ok(owned_values(row)))? {
+        for key in select.query_map([], |row| Ok(row_values(row)))? {
             if !should_continue() {
                 return Err(MigrateError::Interrupted);
             }
@@ -139,9 +139,7 @@ fn compare_rows(dbs: &[Connection], table: &str, should_continue: &dyn Fn() -> b
 fn compare_row(lookups: &mut [Option<Statement<'_>>], key: &Key, side: usize) -> Result<Option<Finding>> {
     let read = |lookup: &mut Option<Statement<'_>>| {
         let Some(lookup) = lookup else { return Ok(None) };
-        let values = |row: &rusqlite::Row<'_>| {
-            Ok(Vec::from_iter(owned_values(row).into_iter().map(|value| encoded(&vec![value]))))
-        };
+        let values = |row: &rusqlite::Row<'_>| Ok(Vec::from_iter(row_values(row).iter().map(|value| encoded([value]))));
         lookup.query_row(params_from_iter(key.iter().map(sql_value)), values).optional()
     };
     let before = read(&mut lookups[BEFORE])?;
@@ -155,8 +153,4 @@ fn compare_row(lookups: &mut [Option<Statement<'_>>], key: &Key, side: usize) ->
         }
     }
     Ok(classify(&rows))
-}
-
-fn declared_key(layout: &Layout) -> Vec<String> {
-    layout.columns.iter().filter(|column| column.is_in_key).map(|column| quote_identifier(&column.name)).collect()
 }

@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maniac_sqlite_format::{Affinity, Collation, quote_identifier};
-use maniac_sqlite_host::{ForeignKey, base_value, sql_value};
+use maniac_sqlite_format::{Affinity, column_list, quote_identifier};
+use maniac_sqlite_host::{ForeignKey, base_value, encoded, sql_value};
 use rusqlite::{Connection, Row, params_from_iter};
 
 use crate::analysis::Definition;
 use crate::error::Result;
-use crate::layout::{Key, Layout, encoded};
+use crate::layout::{Key, Layout};
 
 /// The referring or the referenced columns of a foreign key, in lower case.
 #[derive(PartialEq)]
@@ -29,10 +29,6 @@ impl Side {
             columns: columns.iter().map(|name| name.to_ascii_lowercase()).collect(),
         };
         Some((side(&key.child, from), side(&key.parent, to)))
-    }
-
-    fn list(&self) -> String {
-        Vec::from_iter(self.columns.iter().map(|name| quote_identifier(name))).join(", ")
     }
 
     fn query(&self) -> String {
@@ -82,13 +78,7 @@ impl CheckedKey {
             let (from, to) = (child.column(from)?, parent.column(to)?);
             // A plus sign removes the column's own affinity, but also rules out its index.
             let sign = if from.affinity == to.affinity || is_numeric(to.affinity) { "" } else { "+" };
-            let collation = match &to.collation {
-                Collation::Unset | Collation::Binary => "BINARY",
-                Collation::NoCase => "NOCASE",
-                Collation::Rtrim => "RTRIM",
-                Collation::Other(name) => name,
-            };
-            Some(format!("{sign}{} COLLATE {}", quote_identifier(&from.name), quote_identifier(collation)))
+            Some(format!("{sign}{} COLLATE {}", quote_identifier(&from.name), quote_identifier(to.collation.name())))
         };
         self.child.columns.iter().zip(&self.parent.columns).map(operand).collect()
     }
@@ -97,7 +87,7 @@ impl CheckedKey {
     /// table without an index is scanned once for all of them.
     fn children_of(&self, db: &Connection, removed: &[Key]) -> Result<Vec<Orphan<'_>>> {
         let Some(operands) = self.operands(db).map(|all| all.join(", ")) else { return Ok(Vec::new()) };
-        let (columns, parent) = (self.parent.list(), quote_identifier(&self.parent.table));
+        let (columns, parent) = (column_list(&self.parent.columns), quote_identifier(&self.parent.table));
         // The table has the affinities of the referenced columns.
         db.execute_batch(&format!("CREATE TEMP TABLE maniac_removed AS SELECT {columns} FROM {parent} WHERE 0"))?;
         let marks = vec!["?"; self.parent.columns.len()].join(", ");
@@ -106,7 +96,8 @@ impl CheckedKey {
             insert.execute(params_from_iter(values.iter().map(sql_value)))?;
         }
         let layout = Layout::read(db, &self.child.table, false)?;
-        let (stored, referring, child) = (layout.values().join(", "), self.child.list(), layout.quoted_name());
+        let (stored, referring, child) =
+            (layout.values().join(", "), column_list(&self.child.columns), layout.quoted_name());
         let query = format!(
             "SELECT {stored}, {referring} FROM {child} WHERE ({operands}) IN temp.maniac_removed GROUP BY {operands}"
         );

@@ -1,14 +1,12 @@
 //! The statements that move a table's rows between two connections.
 
 use maniac_base::Value;
-use maniac_changeset::push_value;
-use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::{base_value, sql_value};
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use maniac_sqlite_format::{ROWID_NAMES, quote_identifier};
+use maniac_sqlite_host::{base_value, encoded, row_values, sql_value};
+use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, OptionalExtension, Row, Statement, params_from_iter};
 
 use crate::error::{MigrateError, Result};
-use crate::script::ROWID_NAMES;
 
 /// The values of a row's key.
 pub type Key = Vec<Value<'static>>;
@@ -28,7 +26,7 @@ pub struct Layout {
     /// A name of the rowid, unless the table is WITHOUT ROWID.
     rowid: Option<String>,
     /// True if the rowid is copied as a first value, because no column holds it.
-    copies_rowid: bool,
+    pub copies_rowid: bool,
 }
 
 impl Layout {
@@ -59,11 +57,6 @@ impl Layout {
         self.copies_rowid || self.id.is_some() || self.rowid.is_none()
     }
 
-    /// Returns true if the key is a rowid that no column holds.
-    pub fn has_hidden_key(&self) -> bool {
-        self.copies_rowid
-    }
-
     pub fn quoted_name(&self) -> String {
         quote_identifier(&self.name)
     }
@@ -76,9 +69,12 @@ impl Layout {
 
     /// Returns the quoted names that a [`Key`] has values for.
     pub fn key(&self) -> Vec<String> {
-        let declared =
-            self.columns.iter().filter(|column| column.is_in_key).map(|column| quote_identifier(&column.name));
-        self.rowid.clone().map_or_else(|| declared.collect(), |rowid| vec![rowid])
+        self.rowid.clone().map_or_else(|| self.declared_key(), |rowid| vec![rowid])
+    }
+
+    /// Returns the quoted names of the primary key's columns.
+    pub fn declared_key(&self) -> Vec<String> {
+        self.columns.iter().filter(|column| column.is_in_key).map(|column| quote_identifier(&column.name)).collect()
     }
 
     /// Returns a condition on the key. It also tells apart keys that only a column's collation
@@ -164,26 +160,13 @@ fn is_exactly(columns: &[String]) -> String {
 
 /// Runs a statement with the values of a row, and returns the number of changed rows.
 pub fn pass(row: &Row<'_>, statement: &mut Statement<'_>) -> rusqlite::Result<usize> {
-    statement.execute(params_from_iter(values_of(row).map(ToSqlOutput::Borrowed)))
-}
-
-fn values_of<'r>(row: &'r Row<'_>) -> impl Iterator<Item = ValueRef<'r>> {
-    (0..row.as_ref().column_count()).map(|n| row.get_ref_unwrap(n))
-}
-
-pub fn owned_values(row: &Row<'_>) -> Key {
-    values_of(row).map(|value| base_value(value).into_owned()).collect()
-}
-
-pub fn encoded(key: &Key) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    key.iter().for_each(|value| push_value(&mut bytes, value));
-    bytes
+    let values = (0..row.as_ref().column_count()).map(|n| ToSqlOutput::Borrowed(row.get_ref_unwrap(n)));
+    statement.execute(params_from_iter(values))
 }
 
 /// Returns the encoded row with this key, if there is one.
 pub fn record(select: &mut Statement<'_>, key: &Key) -> rusqlite::Result<Option<Vec<u8>>> {
-    select.query_row(params_from_iter(key.iter().map(sql_value)), |row| Ok(encoded(&owned_values(row)))).optional()
+    select.query_row(params_from_iter(key.iter().map(sql_value)), |row| Ok(encoded(&row_values(row)))).optional()
 }
 
 /// Returns the AUTOINCREMENT counters, or `None` if the database has no table for them.

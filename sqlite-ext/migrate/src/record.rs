@@ -5,7 +5,6 @@ use maniac_sqlite_host::private_connection;
 
 use crate::error::Result;
 
-/// The table of an older release has fewer columns.
 const CREATE: &str = "DROP TABLE IF EXISTS maniac_migration; CREATE TABLE maniac_migration(id INTEGER PRIMARY KEY, \
                       source INTEGER, script TEXT, state TEXT, percent INTEGER, error TEXT, foreign_keys INTEGER, \
                       started_ms INTEGER, warnings TEXT)";

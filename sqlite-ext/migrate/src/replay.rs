@@ -7,13 +7,13 @@
 use std::collections::HashMap;
 
 use maniac_base::Kind;
-use maniac_sqlite_host::{base_value, sql_value};
+use maniac_sqlite_host::{base_value, encoded, sql_value};
 use rusqlite::{Connection, Row, params_from_iter};
 
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::{MigrateError, Result};
 use crate::foreign_keys::References;
-use crate::layout::{Key, Layout, counters, encoded, pass};
+use crate::layout::{Key, Layout, counters, pass};
 use crate::plan::{Output, Plan};
 use crate::scratch::{MAX_ROWS, Migrated, copy_settings};
 use crate::slice::{RowSet, affected, slice};

@@ -4,11 +4,12 @@ use std::ffi::CString;
 
 use maniac_sqlite_format::{Token, tokens};
 use maniac_sqlite_host::HostError;
+use maniac_sqlite_host::syntax::ast::{
+    AlterTableBody, CreateTableBody, InsertBody, OneSelect, PragmaBody, SelectTable, Stmt,
+};
+use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
 use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_ENABLE_FKEY, SQLITE_DBCONFIG_ENABLE_TRIGGER};
 use rusqlite::{Connection, ffi};
-use sqlite3_parser::ast::{AlterTableBody, Cmd, CreateTableBody, PragmaBody, Stmt};
-use sqlite3_parser::lexer::sql::Parser;
-use sqlite3_parser::{Bump, FallibleIterator};
 
 use crate::error::{MigrateError, Result};
 use crate::sections::UpSection;
@@ -26,16 +27,13 @@ const IGNORED_PRAGMAS: &[&str] = &[
     "temp_store",
 ];
 const APPLIED_PRAGMAS: &[&str] = &["application_id", "defer_foreign_keys", "legacy_alter_table", "user_version"];
-pub const ROWID_NAMES: &[&str] = &["_rowid_", "rowid", "oid"];
 const UNSUPPORTED: &str = "a script can only have CREATE, ALTER, DROP, INSERT, UPDATE, DELETE and ANALYZE";
 const MAX_QUOTED_CHARS: usize = 200;
 
 /// The effect of a statement on rows. All names are in lower case.
 pub enum Action {
-    /// It changes no table: it concerns a view, a trigger or a setting, or drops an index.
+    /// It changes no table: it concerns an index, a view, a trigger or a setting.
     Other,
-    /// CREATE INDEX on this table.
-    Index(String),
     Create {
         table: String,
         is_copy: bool,
@@ -62,6 +60,8 @@ pub struct Statement {
     /// Counted from 1, including the statements that are ignored.
     number: usize,
     pub action: Action,
+    /// The table on whose number of rows the statement's time probably depends.
+    pub scanned_table: Option<String>,
     /// True if foreign keys are enforced for this statement.
     pub has_foreign_keys: bool,
     /// True if they would be outside the transaction of the script's tool.
@@ -86,27 +86,11 @@ impl Statement {
 
     /// Returns the table that the statement writes or defines.
     pub fn table(&self) -> Option<&String> {
-        use Action::{Alter, Create, CreateVirtual, Delete, Drop, Index, Insert, Other, Rename, Update};
+        use Action::{Alter, Create, CreateVirtual, Delete, Drop, Insert, Other, Rename, Update};
         match &self.action {
-            Other | Index(_) | CreateVirtual => None,
+            Other | CreateVirtual => None,
             Create { table, .. } | Alter { table, .. } | Rename { from: table, .. } => Some(table),
             Drop(table) | Update(table) | Delete(table) | Insert(table) => Some(table),
-        }
-    }
-
-    /// Guesses the table on whose number of rows the statement's time depends.
-    pub fn scanned_table(&self) -> Option<String> {
-        match &self.action {
-            Action::Index(table) | Action::Update(table) | Action::Delete(table) => Some(table.clone()),
-            Action::Insert(_) | Action::Create { is_copy: true, .. } => {
-                let (tokens, mut depth) = (tokens(&self.sql)?, 0);
-                let from = tokens.iter().position(|token| {
-                    depth += i32::from(token.is_sign("(")) - i32::from(token.is_sign(")"));
-                    depth == 0 && token.is("from")
-                });
-                tokens.get(from? + 1).map(Token::unquoted)
-            }
-            _ => None,
         }
     }
 
@@ -149,10 +133,12 @@ pub fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
             sql: sql.to_owned(),
             number: index + 1,
             action: Action::Other,
+            scanned_table: None,
             has_foreign_keys: asks_for_foreign_keys && (foreign_keys || !up.is_in_transaction),
             asks_for_foreign_keys,
         };
         let parsed = parse_statement(&arena, sql).map_err(|reason| statement.refuse(reason))?;
+        let parsed = parsed.ok_or_else(|| statement.refuse(UNSUPPORTED))?;
         match &parsed {
             Stmt::Begin(..) => is_in_transaction = true,
             Stmt::Commit(_) => is_in_transaction = false,
@@ -170,19 +156,11 @@ pub fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
             },
             _ => {
                 let action = classify(&parsed).ok_or_else(|| statement.refuse(UNSUPPORTED))?;
-                statements.push(Statement { action, ..statement });
+                statements.push(Statement { action, scanned_table: scanned_table(&parsed), ..statement });
             }
         }
     }
     Ok(statements)
-}
-
-pub fn parse_statement<'a>(arena: &'a Bump, sql: &'a str) -> Result<Stmt<'a>, String> {
-    match Parser::new(arena, sql.as_bytes()).next() {
-        Ok(Some(Cmd::Stmt(parsed))) => Ok(parsed),
-        Ok(_) => Err(UNSUPPORTED.to_owned()),
-        Err(error) => Err(format!("its syntax is not understood: {error}")),
-    }
 }
 
 /// Returns the tokens of each statement, without its semicolon.
@@ -209,8 +187,7 @@ fn is_complete(sql: &str) -> bool {
 fn classify(statement: &Stmt<'_>) -> Option<Action> {
     use Stmt::*;
     Some(match statement {
-        CreateIndex { tbl_name, .. } => Action::Index(name_of(tbl_name.0)),
-        CreateView { .. } | CreateTrigger { .. } | Analyze(_) | Reindex { .. } => Action::Other,
+        CreateIndex { .. } | CreateView { .. } | CreateTrigger { .. } | Analyze(_) | Reindex { .. } => Action::Other,
         DropIndex { .. } | DropView { .. } | DropTrigger { .. } => Action::Other,
         DropTable { tbl_name, .. } => Action::Drop(name_of(tbl_name.name.0)),
         CreateTable { tbl_name, body, .. } => {
@@ -235,7 +212,15 @@ fn classify(statement: &Stmt<'_>) -> Option<Action> {
     })
 }
 
-/// Returns a name in lower case, without its quotes.
-pub fn name_of(text: &str) -> String {
-    tokens(text).iter().flatten().map(|token| token.unquoted().to_ascii_lowercase()).collect()
+fn scanned_table(statement: &Stmt<'_>) -> Option<String> {
+    let select = match statement {
+        Stmt::CreateIndex { tbl_name, .. } => return Some(name_of(tbl_name.0)),
+        Stmt::Update { tbl_name, .. } | Stmt::Delete { tbl_name, .. } => return Some(name_of(tbl_name.name.0)),
+        Stmt::Insert { body: InsertBody::Select(select, _), .. } => select,
+        Stmt::CreateTable { body: CreateTableBody::AsSelect(select), .. } => select,
+        _ => return None,
+    };
+    let OneSelect::Select { from: Some(from), .. } = &select.body.select else { return None };
+    let SelectTable::Table(table, ..) = from.select? else { return None };
+    Some(name_of(table.name.0))
 }

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::sql_value;
+use maniac_sqlite_host::{encoded, row_values, sql_value};
 use rusqlite::{Connection, params_from_iter};
 
 use crate::changes::Changes;
 use crate::error::{MigrateError, Result};
-use crate::layout::{Key, counters, encoded, owned_values, record};
+use crate::layout::{Key, counters, record};
 use crate::link::{Link, Selection, key_names};
 use crate::plan::Plan;
 
@@ -179,7 +179,7 @@ fn select<'p>(
 ) -> Result<()> {
     let (layout, before) = (&plan.inputs[&selection.table], found.count());
     let sql = format!("SELECT {} {} AND {condition}", key_names(layout), selection.clauses(layout));
-    for key in db.prepare(&sql)?.query_map(parameters(keys), |row| Ok(owned_values(row)))? {
+    for key in db.prepare(&sql)?.query_map(parameters(keys), |row| Ok(row_values(row)))? {
         found.insert(&selection.table, &key?);
         check_size(found.count() - before, selection)?;
     }

@@ -8,8 +8,7 @@ use crate::script::{Action, Statement, parse};
 
 fn summary(statement: &Statement) -> String {
     let action = match &statement.action {
-        Action::Other => "other".to_owned(),
-        Action::Index(table) => format!("index {table}"),
+        Action::Other => statement.scanned_table.as_ref().map_or("other".to_owned(), |table| format!("index {table}")),
         Action::CreateVirtual => "virtual".to_owned(),
         Action::Create { table, is_copy: true } => format!("copy {table}"),
         Action::Create { table, .. } | Action::Alter { table, .. } => format!("define {table}"),

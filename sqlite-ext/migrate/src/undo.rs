@@ -6,13 +6,13 @@
 use std::collections::{HashMap, HashSet};
 
 use maniac_merge::{Conflict, Kind};
-use maniac_sqlite_host::{is_constraint, sql_value};
+use maniac_sqlite_host::{encoded, is_constraint, sql_value};
 use rusqlite::{Connection, params_from_iter};
 
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::Result;
 use crate::foreign_keys::{CheckedKey, References};
-use crate::layout::{Key, Layout, counters, encoded, pass, record};
+use crate::layout::{Key, Layout, counters, pass, record};
 use crate::plan::Plan;
 use crate::replay::copy_changes;
 use crate::scratch::{HEADER_FIELDS, MAX_ROWS, Migrated, header_field};
@@ -96,7 +96,7 @@ impl Undo<'_> {
     fn convert<'k>(&self, input: &Layout, output: &Layout, keys: &'k ChangedKeys) -> Result<Vec<&'k Key>> {
         let (old, new): (HashSet<_>, HashSet<_>) =
             (keys.old.iter().map(encoded).collect(), keys.new.iter().map(encoded).collect());
-        input.delete_keys(self.target, keys.old.iter().filter(|key| !new.contains(&encoded(key))))?;
+        input.delete_keys(self.target, keys.old.iter().filter(|key| !new.contains(&encoded(*key))))?;
         let (before, after) = (input.values(), output.values());
         // A column that has only changed its name is at the same position.
         let counterpart = |(n, name): (usize, &String)| {
@@ -128,11 +128,11 @@ impl Undo<'_> {
     /// a dropped column would stay with the rowid.
     fn possibly_moved<'k>(&self, table: &Layout, keys: &'k ChangedKeys) -> Result<Vec<&'k Key>> {
         let (mut before, mut moved) = (HashMap::new(), Vec::new());
-        for key in keys.old.iter().filter(|_| table.has_hidden_key()) {
+        for key in keys.old.iter().filter(|_| table.copies_rowid) {
             before.insert(encoded(key), table.describe_key(self.cutover, key)?);
         }
         let identities: HashSet<&String> = before.values().collect();
-        for key in keys.new.iter().filter(|_| table.has_hidden_key()) {
+        for key in keys.new.iter().filter(|_| table.copies_rowid) {
             let now = table.describe_key(self.head, key)?;
             moved.extend(before.get(&encoded(key)).map_or(identities.contains(&now), |old| *old != now).then_some(key));
         }
@@ -170,7 +170,7 @@ impl Undo<'_> {
 
     fn list(&self, table: &str, mut keys: Vec<&Key>, reason: &str) -> Result<Vec<Conflict>> {
         let (layout, mut seen) = (Layout::read(self.head, table, true)?, HashSet::new());
-        keys.retain(|key| seen.insert(encoded(key)));
+        keys.retain(|key| seen.insert(encoded(*key)));
         let conflict = |key: &Key| {
             let key = layout.describe_key(self.head, key).or_else(|_| layout.describe_key(self.cutover, key))?;
             Ok(Conflict::new(Kind::Data, table, key, Some(reason.to_owned())))

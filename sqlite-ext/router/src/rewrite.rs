@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use maniac_route::{Choice, Engine, Stage, StatementText};
-use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_format::{quote_identifier, quote_literal};
 use maniac_sqlite_host::HostError;
 use rusqlite::{Connection, Statement};
 
@@ -72,8 +72,8 @@ fn select_from_table(db: &Connection, sql: &str, table_for: TableFor<'_>) -> Res
         columns.iter().enumerate().map(|(index, column)| format!("c{index} AS {}", quote_identifier(column.name())));
     let pack = |packed, chunk: &[String]| format!("{PACK}({packed}, {})", chunk.join(", "));
     let packed = parameters.chunks(PARAMETERS_PER_CALL).fold("x''".to_string(), pack);
-    let (list, quoted) = (list.collect::<Vec<_>>().join(", "), sql.replace('\'', "''"));
-    Ok(Some(format!("SELECT {list} FROM main.{table}('{quoted}', {}, {packed})", signature(&statement))))
+    let (list, quoted) = (list.collect::<Vec<_>>().join(", "), quote_literal(sql));
+    Ok(Some(format!("SELECT {list} FROM main.{table}({quoted}, {}, {packed})", signature(&statement))))
 }
 
 /// Returns a hash of the names and the declared types of a statement's columns.

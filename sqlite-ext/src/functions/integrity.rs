@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use maniac_base::{Kind, PageNo};
-use maniac_sqlite_format::{Database, FormatError, TreeWalk, chain};
+use maniac_sqlite_format::{Database, FormatError, TreeWalk, chain, quote_literal};
 use maniac_sqlite_host::Cause;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Snapshot, Store};
@@ -41,7 +41,7 @@ fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
     let mut omissions = Vec::new();
     for table in tables.query_map([], |row| row.get::<_, String>(0))? {
         let table = table?;
-        let Some(reason) = integrity_check(&db, &format!("'{}'", table.replace('\'', "''")))? else { continue };
+        let Some(reason) = integrity_check(&db, &quote_literal(&table))? else { continue };
         for root in roots.query_map([&table], |row| row.get(0).map(PageNo))? {
             read_tree(snapshot, root?).map_err(|error| VfsError::new(error.kind(), error).context(&table))?;
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use maniac_base::Value;
 use maniac_changeset::ROWID_COLUMN;
 use maniac_diff::TableMatch;
-use maniac_sqlite_format::Table;
+use maniac_sqlite_format::{Table, quote_identifier};
 
 use super::column::{EventColumn, Form};
 use super::connect;
@@ -212,7 +212,7 @@ impl EventTable {
 
     /// Returns the members `ddl` and `tableChanges` of the event that drops the table.
     pub fn dropped(&self) -> String {
-        let ddl = quoted(&format!("DROP TABLE \"{}\"", self.definition.name.replace('"', "\"\"")));
+        let ddl = quoted(&format!("DROP TABLE {}", quote_identifier(&self.definition.name)));
         format!(r#""ddl":{ddl},"tableChanges":[{{"type":"DROP","id":{},"table":null}}]"#, self.name)
     }
 

@@ -45,6 +45,16 @@ impl Collation {
             _ => Collation::Other(name.to_string()),
         }
     }
+
+    /// Returns the name for a COLLATE clause, without quotes.
+    pub fn name(&self) -> &str {
+        match self {
+            Collation::Unset | Collation::Binary => "BINARY",
+            Collation::NoCase => "NOCASE",
+            Collation::Rtrim => "RTRIM",
+            Collation::Other(name) => name,
+        }
+    }
 }
 
 /// The definition of a table column.

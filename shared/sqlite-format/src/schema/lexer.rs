@@ -65,6 +65,16 @@ pub fn quote_identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
+/// Returns the quoted names, separated by commas.
+pub fn column_list(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    Vec::from_iter(names.into_iter().map(|name| quote_identifier(name.as_ref()))).join(", ")
+}
+
+/// Returns `text` as an SQL string literal.
+pub fn quote_literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
 /// Removes the quotes from a name or string and unescapes doubled quotes.
 pub(super) fn unquote(text: &str) -> String {
     let close = match text.as_bytes().first() {

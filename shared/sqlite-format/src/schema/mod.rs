@@ -18,11 +18,11 @@ pub use changes::{Changed, SchemaChanges};
 pub use column::{Collation, Column, Generated, KeyPart, Selection};
 pub use compare::{has_keyword, merged_statement, same_statement};
 pub use elements::{ColumnText, TableText};
-pub use lexer::{Kind as TokenKind, Token, quote_identifier, tokens};
+pub use lexer::{Kind as TokenKind, Token, column_list, quote_identifier, quote_literal, tokens};
 pub use module::{ModuleArgument, ModuleCall};
 pub use read::Schema;
 pub use row::{InvalidSchemaRow, SchemaRow};
-pub use table::{KeyForm, Table, TableKind};
+pub use table::{KeyForm, ROWID_NAMES, Table, TableKind};
 
 #[cfg(test)]
 mod tests;

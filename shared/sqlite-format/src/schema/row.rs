@@ -1,5 +1,6 @@
 //! Rows of `sqlite_schema`.
 
+use super::compare::has_keyword;
 use super::create_table::virtual_module;
 
 /// A row of `sqlite_schema`.
@@ -22,6 +23,11 @@ pub struct SchemaRow {
 impl SchemaRow {
     pub(super) fn is_table(&self) -> bool {
         self.kind == "table"
+    }
+
+    /// Returns true for a unique index, which every automatic index is.
+    pub fn is_unique_index(&self) -> bool {
+        self.kind == "index" && self.sql.as_ref().is_none_or(|sql| has_keyword(sql, "unique"))
     }
 
     /// The module of a virtual table.

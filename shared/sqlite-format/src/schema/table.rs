@@ -5,8 +5,12 @@ use maniac_base::PageNo;
 use super::column::{Collation, Column, Generated, KeyPart, Selection};
 use super::create_table::{parse, strict_affinity};
 use super::default::constant;
+use super::lexer::tokens;
 use super::row::SchemaRow;
 use crate::Encoding;
+
+/// The names of the rowid. A column of the same name hides each.
+pub const ROWID_NAMES: [&str; 3] = ["_rowid_", "rowid", "oid"];
 
 /// The role of a table in the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,6 +137,27 @@ impl Table {
         }
         table.lay_out();
         Ok(table)
+    }
+
+    /// Parses the definition of an ordinary table whose pages will not be read.
+    ///
+    /// # Errors
+    /// See [`Table::from_row`].
+    pub fn from_sql(name: &str, sql: &str, encoding: Encoding) -> Result<Table, String> {
+        let (kind, sql) = ("table".into(), Some(sql.into()));
+        let row = SchemaRow { rowid: 0, kind, name: name.into(), table_name: name.into(), root: 0, sql };
+        Table::from_row(&row, TableKind::Ordinary, encoding)
+    }
+
+    /// Returns the index of the column with this case-insensitive name.
+    pub fn position(&self, name: &str) -> Option<usize> {
+        self.columns.iter().position(|column| column.name.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns true if the table has a foreign key to the table with this name.
+    pub fn refers_to(&self, parent: &str) -> bool {
+        let tokens = tokens(&self.sql).unwrap_or_default();
+        tokens.windows(2).any(|pair| pair[0].is("references") && pair[1].unquoted().eq_ignore_ascii_case(parent))
     }
 
     /// Computes `stored`: declaration order, but with the key first in a WITHOUT ROWID table.

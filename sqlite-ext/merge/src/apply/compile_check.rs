@@ -21,10 +21,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, Result};
 
 use super::guard::Settings;
-use crate::planner::{content_query, in_main};
-
-/// The type and the lower-case name of a schema object.
-pub type ObjectKey = (String, String);
+use crate::planner::{ObjectKey, SchemaObject, content_query, in_main};
 
 /// The errors that SQLite reports when it compiles an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,14 +35,6 @@ pub struct CompileError {
 
 pub type CompileErrors = BTreeMap<ObjectKey, CompileError>;
 
-/// An object of `sqlite_schema`.
-struct Object {
-    kind: String,
-    name: String,
-    table: String,
-    sql: String,
-}
-
 /// Returns all objects in the connection's `main` schema that do not compile.
 pub fn compile_errors(db: &Connection) -> Result<CompileErrors> {
     let mut compile_errors = CompileErrors::new();
@@ -53,7 +42,7 @@ pub fn compile_errors(db: &Connection) -> Result<CompileErrors> {
         let quotes = if strict { vec![(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)] } else { Vec::new() };
         let _settings = Settings::set(db, &quotes)?;
         for (object, error) in broken(db)? {
-            let compile_error = compile_errors.entry((object.kind, object.name.to_ascii_lowercase())).or_default();
+            let compile_error = compile_errors.entry(object.key()).or_default();
             compile_error.name = object.name;
             *(if strict { &mut compile_error.strict } else { &mut compile_error.plain }) = Some(error);
         }
@@ -61,7 +50,7 @@ pub fn compile_errors(db: &Connection) -> Result<CompileErrors> {
     Ok(compile_errors)
 }
 
-fn broken(db: &Connection) -> Result<Vec<(Object, String)>> {
+fn broken(db: &Connection) -> Result<Vec<(SchemaObject, String)>> {
     let (mut views, mut triggers, mut tables) = (Vec::new(), Vec::new(), Vec::new());
     for object in objects(db)? {
         match object.kind.as_str() {
@@ -89,7 +78,7 @@ fn broken(db: &Connection) -> Result<Vec<(Object, String)>> {
     }
     broken.extend(broken_triggers(db, triggers)?);
     let known =
-        |object: &Object| broken.iter().any(|(other, _)| other.kind == object.kind && other.name == object.name);
+        |object: &SchemaObject| broken.iter().any(|(other, _)| other.kind == object.kind && other.name == object.name);
     if let Some(found) = alter_error(db)?.filter(|(object, _)| !known(object)) {
         broken.push(found);
     }
@@ -98,13 +87,13 @@ fn broken(db: &Connection) -> Result<Vec<(Object, String)>> {
 
 /// Returns the first object that would make any ALTER TABLE fail. This finds references that the
 /// query planner discards, such as those in a condition that is always false.
-fn alter_error(db: &Connection) -> Result<Option<(Object, String)>> {
+fn alter_error(db: &Connection) -> Result<Option<(SchemaObject, String)>> {
     let objects = objects(db)?;
     if !is_shadowed(db)? {
         return first_alter_error(db, objects);
     }
     // ALTER TABLE would resolve a name to the TEMP table that shadows it, so check a copy instead.
-    let scratch = Scratch::new(objects.iter().map(|object| (object.kind.as_str(), object.sql.as_str())))?;
+    let scratch = Scratch::new(&objects)?;
     let found = first_alter_error(&scratch.0, objects)?;
     Ok(found.filter(|(_, why)| !matches!(Cause::of(why), Some(Cause::MissingTable | Cause::MissingModule))))
 }
@@ -115,23 +104,24 @@ fn is_shadowed(db: &Connection) -> Result<bool> {
     db.query_row(sql, (), |row| row.get::<_, u32>(0)).map(|count| count > 0)
 }
 
-fn first_alter_error(db: &Connection, objects: Vec<Object>) -> Result<Option<(Object, String)>> {
+fn first_alter_error(db: &Connection, objects: Vec<SchemaObject>) -> Result<Option<(SchemaObject, String)>> {
     let _settings = Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, false)])?;
     db.execute_batch("SAVEPOINT maniac_check; CREATE TABLE main.maniac_check_table(x)")?;
     let error = db.execute_batch("ALTER TABLE main.maniac_check_table RENAME TO maniac_checked_table").err();
     db.execute_batch("ROLLBACK TO maniac_check; RELEASE maniac_check")?;
     let Some(message) = error.map(|error| error.to_string()) else { return Ok(None) };
     // Errors in TEMP objects do not match here. They do not affect other connections.
-    let blamed =
-        |object: Object| error_in_object(&message, &object.kind, &object.name).map(|why| (object, why.to_owned()));
+    let blamed = |object: SchemaObject| {
+        error_in_object(&message, &object.kind, &object.name).map(|why| (object, why.to_owned()))
+    };
     Ok(objects.into_iter().find_map(blamed))
 }
 
-fn objects(db: &Connection) -> Result<Vec<Object>> {
+fn objects(db: &Connection) -> Result<Vec<SchemaObject>> {
     let sql = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL ORDER BY rowid";
     let mut found = db.prepare(sql)?;
     let object = |row: &rusqlite::Row<'_>| {
-        Ok(Object { kind: row.get(0)?, name: row.get(1)?, table: row.get(2)?, sql: row.get(3)? })
+        Ok(SchemaObject { kind: row.get(0)?, name: row.get(1)?, table: row.get(2)?, sql: row.get(3)? })
     };
     found.query_map((), object)?.collect()
 }
@@ -167,7 +157,7 @@ fn trigger_error(db: &Connection, table: &str) -> Option<String> {
     statements(db, table).filter_map(fails).find(|error| Cause::of(error) != Some(Cause::ReadOnlyView))
 }
 
-fn broken_triggers(db: &Connection, triggers: Vec<Object>) -> Result<Vec<(Object, String)>> {
+fn broken_triggers(db: &Connection, triggers: Vec<SchemaObject>) -> Result<Vec<(SchemaObject, String)>> {
     let _settings = Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, true)])?;
     let mut tables: Vec<&str> = triggers.iter().map(|trigger| trigger.table.as_str()).collect();
     tables.sort_unstable();
@@ -182,8 +172,9 @@ fn broken_triggers(db: &Connection, triggers: Vec<Object>) -> Result<Vec<(Object
     alone
 }
 
-fn one_by_one(db: &Connection, triggers: Vec<Object>) -> Result<Vec<(Object, String)>> {
-    let drop = |trigger: &Object| db.execute_batch(&format!("DROP TRIGGER main.{}", quote_identifier(&trigger.name)));
+fn one_by_one(db: &Connection, triggers: Vec<SchemaObject>) -> Result<Vec<(SchemaObject, String)>> {
+    let drop =
+        |trigger: &SchemaObject| db.execute_batch(&format!("DROP TRIGGER main.{}", quote_identifier(&trigger.name)));
     triggers.iter().try_for_each(drop)?;
     let mut broken = Vec::new();
     for trigger in triggers {
@@ -205,13 +196,13 @@ fn one_by_one(db: &Connection, triggers: Vec<Object>) -> Result<Vec<(Object, Str
 pub struct Scratch(Connection);
 
 impl Scratch {
-    /// Creates the copy from pairs of object type and SQL, in the order of `sqlite_schema`.
-    pub fn new<'t>(texts: impl Iterator<Item = (&'t str, &'t str)> + Clone) -> Result<Scratch> {
+    /// Creates the copy from objects in the order of `sqlite_schema`.
+    pub fn new(objects: &[SchemaObject]) -> Result<Scratch> {
         let db = Connection::open_in_memory()?;
         for kind in ["table", "view", "trigger"] {
-            for (_, sql) in texts.clone().filter(|(of, _)| *of == kind) {
+            for object in objects.iter().filter(|object| object.kind == kind) {
                 // An application's own functions and modules may be missing here.
-                let _ = db.execute_batch(sql);
+                let _ = db.execute_batch(&object.sql);
             }
         }
         Ok(Scratch(db))

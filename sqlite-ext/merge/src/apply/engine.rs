@@ -332,7 +332,7 @@ impl<'c> Engine<'c> {
     }
 
     fn report(&mut self, step: &Step<'_>, kind: Kind, current: Option<&[u8]>, resolution: Resolution) {
-        let decoded = row(&step.table.name, step.table.names(), &step.header, &step.change);
+        let decoded = row(&step.table.name, &step.table.names, &step.header, &step.change);
         let current = current.map(|record| step.table.json(record));
         self.conflicts.push(Conflict { resolution, ..Conflict::of_change(kind, decoded, current) });
     }

@@ -50,8 +50,7 @@ pub fn invalid_keys(db: &Connection, tables: &Schema, touched: &[String]) -> Res
     let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
     let describe = |ForeignKey { child, parent, columns, .. }| {
         let exists = |(_, to): &(_, Option<String>)| {
-            let mut known = tables.table(&parent).into_iter().flat_map(|table| &table.columns);
-            to.as_ref().is_some_and(|to| known.any(|column| column.name.eq_ignore_ascii_case(to)))
+            tables.table(&parent).zip(to.as_ref()).is_some_and(|(table, to)| table.position(to).is_some())
         };
         let from = Vec::from_iter(columns.iter().map(|(from, _)| &from[..])).join(", ");
         let is_invalid = (is_touched(&child) || is_touched(&parent)) && !columns.iter().all(exists);

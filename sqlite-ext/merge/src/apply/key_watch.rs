@@ -102,7 +102,7 @@ fn plain_columns<'k>(
 ) -> Option<Vec<&'k Column>> {
     let table = schema.table(table).filter(|table| table.is_tracked())?;
     let find = |name: &String| {
-        let column = table.columns.iter().find(|column| column.name.eq_ignore_ascii_case(name))?;
+        let column = &table.columns[table.position(name)?];
         (column.collation == Collation::Binary && column.generated == Generated::No).then_some(column)
     };
     names.map(|name| find(name?)).collect()

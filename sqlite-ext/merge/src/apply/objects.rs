@@ -10,10 +10,10 @@ use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Cause, is_refusal};
 use rusqlite::Connection;
 
-use super::compile_check::{CompileError, CompileErrors, ObjectKey, Scratch, compile_errors, create_index};
+use super::compile_check::{CompileError, CompileErrors, Scratch, compile_errors, create_index};
 use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
-use crate::planner::{MergePlan, SchemaObject, in_main};
+use crate::planner::{MergePlan, ObjectKey, SchemaObject, in_main};
 
 pub struct Objects<'m> {
     db: &'m Connection,
@@ -28,18 +28,13 @@ pub struct Objects<'m> {
     theirs: OnceCell<Scratch>,
 }
 
-fn key(object: &SchemaObject) -> ObjectKey {
-    (object.kind.clone(), object.name.to_ascii_lowercase())
-}
-
 fn find<'m>(objects: &'m [SchemaObject], sought: &ObjectKey) -> Option<&'m SchemaObject> {
     objects.iter().find(|object| object.kind == sought.0 && object.name.eq_ignore_ascii_case(&sought.1))
 }
 
 fn scratch<'s>(cell: &'s OnceCell<Scratch>, objects: &[SchemaObject]) -> Result<&'s Scratch> {
     if cell.get().is_none() {
-        let made = Scratch::new(objects.iter().map(|object| (object.kind.as_str(), object.sql.as_str())))?;
-        let _ = cell.set(made);
+        let _ = cell.set(Scratch::new(objects)?);
     }
     Ok(cell.get().expect("set above"))
 }
@@ -48,7 +43,7 @@ impl<'m> Objects<'m> {
     /// Records the state of the schema. Must be called before the plan is executed.
     pub fn new(db: &'m Connection, plan: &'m MergePlan, policy: Policy) -> Result<Objects<'m>> {
         let before = if plan.changes_schema() { compile_errors(db)? } else { CompileErrors::new() };
-        let wanted = plan.objects.iter().map(|object| (key(object), object)).collect();
+        let wanted = plan.objects.iter().map(|object| (object.key(), object)).collect();
         Ok(Objects {
             db,
             plan,

@@ -151,24 +151,22 @@ pub fn execute_plan(
 
 /// Changes the counters by their differences. No policy resolves a failure.
 fn increment(db: &Connection, plan: &MergePlan, applied: &mut Applied) -> Result<()> {
-    let mut failure = None;
-    plan.increments.for_each(&mut |header, change| {
-        // An error may have ended the transaction.
-        if failure.is_some() {
-            return;
-        }
+    plan.increments.try_for_each(&mut |header, change| {
         let names = columns(&plan.tables, &header);
         let (kind, reason) = match db.execute(&row_sql(&names, &header, &change, NewValues::Increments), []) {
-            Ok(1) => return applied.rows += 1,
+            Ok(1) => {
+                applied.rows += 1;
+                return Ok(());
+            }
             Ok(_) => (Kind::Data, "the counter is gone, or is no longer a number".to_owned()),
             Err(error) if is_constraint(&error) => (Kind::Constraint, error.to_string()),
-            Err(error) => return failure = Some(error),
+            Err(error) => return Err(error.into()),
         };
         let key = row(header.name, &names, &header, &change).key;
         applied.conflicts.push(Conflict::new(kind, header.name, key, Some(reason)));
         applied.rolled_back = true;
-    })?;
-    failure.map_or(Ok(()), |error| Err(error.into()))
+        Ok(())
+    })
 }
 
 /// Returns the equivalent policy for replaying our own changes.

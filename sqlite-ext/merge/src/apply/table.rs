@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use maniac_base::Value;
 use maniac_changeset::{Change, Record, TableHeader, Target, push_value};
 use maniac_history::JsonObject;
-use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_format::{ROWID_NAMES, quote_identifier};
 use maniac_sqlite_host::{base_value, is_constraint, is_refusal, sql_value};
 use rusqlite::{Connection, Statement};
 
@@ -102,7 +102,7 @@ pub struct TargetTable {
     quoted: String,
     /// The changeset's columns, quoted for SQL. `names` has them unquoted.
     columns: Vec<String>,
-    names: Vec<String>,
+    pub names: Vec<String>,
     /// The index and `COLLATE` clause of each key column.
     key: Vec<(usize, String)>,
     /// The quoted columns that the changeset lacks, including the rowid.
@@ -127,7 +127,7 @@ impl TargetTable {
             return refuse("there is no such table here");
         }
         let free = |name: &&str| !columns.iter().any(|(column, _)| column.eq_ignore_ascii_case(name));
-        let rowid = ["_rowid_", "rowid", "oid"].into_iter().find(free).map(str::to_owned);
+        let rowid = ROWID_NAMES.into_iter().find(free).map(str::to_owned);
         let quoted = format!("{}.{}", quote_identifier(schema), quote_identifier(target.table));
         let has_rowid = |name: &String| db.prepare(&format!("SELECT {name} FROM {quoted}")).is_ok();
         let rowid = rowid.filter(has_rowid);
@@ -166,10 +166,6 @@ impl TargetTable {
             null_key,
             is_virtual,
         })
-    }
-
-    pub fn names(&self) -> &[String] {
-        &self.names
     }
 
     /// Returns a ` WHERE` clause on the key, with parameters numbered from `first`.

@@ -7,11 +7,12 @@ mod assignments;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use maniac_sqlite_format::Schema;
+use maniac_sqlite_format::{Schema, TableKind};
 
-use self::assignments::{Trigger, names};
+use self::assignments::{counted_columns, names, writes_own_row};
 use crate::conflict::{Conflict, Kind, Policy, object_key};
 use crate::rules::{Rule, Rules};
+use crate::trigger::Trigger;
 
 /// The lower-case names of a table and a column.
 type Name = (String, String);
@@ -30,17 +31,23 @@ struct Counter {
 impl Counter {
     fn all(schema: &Schema) -> BTreeMap<Name, Counter> {
         let mut counters = BTreeMap::<Name, Counter>::new();
-        for trigger in schema.rows.iter().filter_map(|row| Trigger::parse(row)) {
-            for write in trigger.counting(schema) {
-                let own = write.table.name.to_ascii_lowercase();
-                let counter = counters.entry((own.clone(), write.column.clone())).or_default();
-                // A row's own revision number counts events, which no rows record.
-                for part in [write.statement, &trigger.when].into_iter().filter(|_| !write.writes_own_row()) {
-                    let read =
-                        names(part).skip_while(|name| name != "from").filter(|name| schema.table(name).is_some());
-                    counter.joined.extend(read.filter(|name| *name != trigger.table && *name != own));
-                    counter.sources.extend(counter.joined.iter().chain([&trigger.table]).cloned());
-                    counter.names.extend(names(part));
+        for (row, trigger) in Trigger::all(schema) {
+            let fired_by = row.table_name.to_ascii_lowercase();
+            for write in &trigger.writes {
+                let Some(table) = schema.table(&write.table).filter(|table| table.kind == TableKind::Ordinary) else {
+                    continue;
+                };
+                let is_own_row = writes_own_row(write, table, &fired_by);
+                for column in counted_columns(write, table, is_own_row) {
+                    let counter = counters.entry((write.table.clone(), column)).or_default();
+                    // A row's own revision number counts events, which no rows record.
+                    for part in trigger.when.iter().chain([&write.sql]).filter(|_| !is_own_row) {
+                        let read =
+                            names(part).skip_while(|name| name != "from").filter(|name| schema.table(name).is_some());
+                        counter.joined.extend(read.filter(|name| *name != fired_by && *name != write.table));
+                        counter.sources.extend(counter.joined.iter().chain([&fired_by]).cloned());
+                        counter.names.extend(names(part));
+                    }
                 }
             }
         }

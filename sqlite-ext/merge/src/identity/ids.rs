@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use maniac_changeset::Op;
 use maniac_history::settings::Settings;
-use maniac_sqlite_format::{Database, Schema, Table, TableKind, full_payload, has_keyword};
+use maniac_sqlite_format::{Database, Schema, Table, TableKind, full_payload};
 use maniac_store::Snapshot;
 
 use crate::error::Result;
@@ -69,8 +69,7 @@ pub fn tables_with_ids(schema: &Schema) -> impl Iterator<Item = &Arc<Table>> {
 
 /// Returns true if the table has a unique index, which an INTEGER PRIMARY KEY is not.
 pub fn has_unique_key(schema: &Schema, table: &str) -> bool {
-    let mut objects = schema.rows.iter().filter(|row| row.table_name.eq_ignore_ascii_case(table));
-    objects.any(|row| row.kind == "index" && row.sql.as_ref().is_none_or(|sql| has_keyword(sql, "unique")))
+    schema.rows.iter().any(|row| row.table_name.eq_ignore_ascii_case(table) && row.is_unique_index())
 }
 
 /// Returns the ids of a table's rows that have a change of this kind.

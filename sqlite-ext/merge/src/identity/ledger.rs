@@ -16,6 +16,11 @@ use crate::schema_cache::schema_of;
 const TABLE: &str = "maniac_changed_ids";
 const COLUMNS: &str = "event TEXT, table_name TEXT, old_id INTEGER, new_id INTEGER";
 
+/// The prefixes of the events of [`push_event`], [`keep_event`] and [`pruned_event`].
+pub const PUSH: &str = "push/";
+pub const KEEP: &str = "keep/";
+pub const PRUNED: &str = "pruned/";
+
 /// Versions are those of one store, but the records also reach its clones.
 fn name_of(store: &Store) -> String {
     format!("{:016x}", store.id().halves()[1])
@@ -28,17 +33,17 @@ pub fn merge_event(store: &Store, branch: BranchId, source: Version, side: usize
 
 /// Names the push that creates the origin's commit with this number.
 pub fn push_event(store: &Store, commit: u64) -> String {
-    format!("push/{}/{commit}", name_of(store))
+    format!("{PUSH}{}/{commit}", name_of(store))
 }
 
 /// Names the pull that keeps rows although this version of the origin has deleted them.
 pub fn keep_event(store: &Store, origin: Version) -> String {
-    format!("keep/{}/{origin}", name_of(store))
+    format!("{KEEP}{}/{origin}", name_of(store))
 }
 
 /// Names the changes of a clone since this merge base, whose log was pruned before their push.
 pub fn pruned_event(store: &Store, base: Version) -> String {
-    format!("pruned/{}/{base}", name_of(store))
+    format!("{PRUNED}{}/{base}", name_of(store))
 }
 
 /// The event, the table and the old id of a record.
@@ -99,19 +104,9 @@ impl Ledger {
         Ok(ids.into_iter().collect::<rusqlite::Result<_>>()?)
     }
 
-    /// Returns the records of pushes that an older ledger lacks.
-    pub fn pushes_since(&self, older: &Ledger, table: &str) -> Result<BTreeSet<RecordKey>> {
-        Ok(&self.records("push/", table)? - &older.records("push/", table)?)
-    }
-
-    /// Returns the records of kept rows that an older ledger lacks.
-    pub fn kept_since(&self, older: &Ledger, table: &str) -> Result<BTreeSet<RecordKey>> {
-        Ok(&self.records("keep/", table)? - &older.records("keep/", table)?)
-    }
-
-    /// Returns the records of possibly reused ids that an older ledger lacks.
-    pub fn pruned_since(&self, older: &Ledger, table: &str) -> Result<BTreeSet<RecordKey>> {
-        Ok(&self.records("pruned/", table)? - &older.records("pruned/", table)?)
+    /// Returns the records that an older ledger lacks, of the events with this prefix.
+    pub fn since(&self, older: &Ledger, prefix: &str, table: &str) -> Result<BTreeSet<RecordKey>> {
+        Ok(&self.records(prefix, table)? - &older.records(prefix, table)?)
     }
 
     fn records(&self, prefix: &str, table: &str) -> rusqlite::Result<BTreeSet<RecordKey>> {

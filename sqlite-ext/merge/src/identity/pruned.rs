@@ -13,7 +13,7 @@ use maniac_store::{Parents, Snapshot, StoreError};
 use rusqlite::{Connection, OptionalExtension};
 
 use super::ids::{changed_ids, tables_with_ids};
-use super::ledger::{Ledger, RecordKey, pruned_event};
+use super::ledger::{Ledger, PRUNED, RecordKey, pruned_event};
 use super::trace::Node;
 use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Kind};
@@ -69,7 +69,7 @@ pub fn add_conflicts(base: &Node, sides: &[Node; 2], aligned: [&Snapshot; 2], pl
         let mut doubtful = doubtful_ids(base, &side.snapshot)?;
         let (older, newer) = (Ledger::open(&[&base.snapshot])?, Ledger::open(&[&side.snapshot])?);
         for (table, ids) in updates {
-            doubtful.extend(newer.pruned_since(&older, table)?);
+            doubtful.extend(newer.since(&older, PRUNED, table)?);
             let lowest = doubtful.iter().filter(|(_, of, _)| of == table).map(|(.., id)| *id).min();
             if let Some(lowest) = lowest {
                 list(table, ids.range(lowest..), aligned, n, &mut plan.conflicts)?;

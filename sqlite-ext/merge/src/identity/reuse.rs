@@ -11,7 +11,7 @@ use maniac_store::Snapshot;
 use maniac_sync::Tracking;
 
 use super::ids::{RowsById, changed_ids, tables_with_ids};
-use super::ledger::{self, Ledger, push_event};
+use super::ledger::{self, Ledger, PRUNED, PUSH, push_event};
 use super::pruned::doubtful_ids;
 use super::trace::{Node, Tracer, read_log};
 use crate::apply::guard::SettingsGuard;
@@ -106,9 +106,9 @@ pub fn record_reused_ids(main: &Branch, tracking: &Tracking, head: &Snapshot) ->
         let ids = replaced(&ledger, nodes.each_ref(), table, &changed_ids(&changes, table, Op::Update)?)?;
         needed.extend(ids.into_iter().map(|id| (event.clone(), table.clone(), id)));
         needed.extend(doubtful.iter().filter(|(_, of, _)| of == table).cloned());
-        recorded.extend(&ledger.pruned_since(&pushed, table)? & &doubtful);
+        recorded.extend(&ledger.since(&pushed, PRUNED, table)? & &doubtful);
         // The records of a push that has failed may be wrong after a pull.
-        recorded.extend(ledger.pushes_since(&pushed, table)?);
+        recorded.extend(ledger.since(&pushed, PUSH, table)?);
     }
     if needed != recorded {
         let db = &to_branch(&main.store, main.id)?;

@@ -9,7 +9,7 @@ use maniac_changeset::Op;
 use maniac_store::{Entry, Parents, Snapshot, StoreError};
 
 use super::ids::{NewIds, RowsById, has_unique_key};
-use super::ledger::{Ledger, merge_event};
+use super::ledger::{KEEP, Ledger, PUSH, merge_event};
 use crate::error::Result;
 use crate::planner::integer_key;
 use crate::schema_cache::schema_of;
@@ -207,7 +207,7 @@ impl<'t> Tracer<'t> {
         if is_origin(any, to.1)
             && let (Some(older), Some(newer)) = (any.ancestor((from.1, from.0))?, any.ancestor((to.1, to.0))?)
         {
-            let reused = Ledger::open(&[&newer])?.pushes_since(&Ledger::open(&[&older])?, self.table)?;
+            let reused = Ledger::open(&[&newer])?.since(&Ledger::open(&[&older])?, PUSH, self.table)?;
             deleted.extend(reused.into_iter().map(|(.., id)| (id, None)));
         }
         ids.iter_mut().for_each(|slot| *slot = slot.filter(|id| !deleted.contains_key(id)));
@@ -218,7 +218,7 @@ impl<'t> Tracer<'t> {
     fn kept_by(&self, any: &Snapshot, entry: &Entry) -> Result<BTreeSet<i64>> {
         let [older, newer] = [entry.base, entry.version].map(|version| any.ancestor((entry.branch, version)));
         let Some((older, newer)) = older?.zip(newer?) else { return Ok(BTreeSet::new()) };
-        let kept = Ledger::open(&[&newer])?.kept_since(&Ledger::open(&[&older])?, self.table)?;
+        let kept = Ledger::open(&[&newer])?.since(&Ledger::open(&[&older])?, KEEP, self.table)?;
         Ok(kept.into_iter().map(|(.., id)| id).collect())
     }
 

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use maniac_sqlite_format::{
-    ColumnText, Encoding, SchemaRow, Table, TableKind, TableText, merged_statement, quote_identifier, same_statement,
+    ColumnText, Encoding, Table, TableText, merged_statement, quote_identifier, same_statement,
 };
 
 use super::lineages::SideTable;
@@ -39,9 +39,7 @@ pub fn merge(base: &Table, ours: &SideTable, theirs: &SideTable, encoding: Encod
 
     let texts = columns.iter().map(|column| column.text.as_str()).chain(constraints.iter().map(|text| &**text));
     let sql = format!("CREATE TABLE {}({}) {options}", quote_identifier(&name), texts.collect::<Vec<_>>().join(", "));
-    let (kind, table_name) = ("table".to_owned(), name.clone());
-    let row = SchemaRow { rowid: 0, kind, name, table_name, root: 0, sql: Some(sql.trim_end().to_owned()) };
-    let table = Table::from_row(&row, TableKind::Ordinary, encoding)?;
+    let table = Table::from_sql(&name, sql.trim_end(), encoding)?;
     Ok(MergedTable {
         table: Arc::new(table),
         from_ours: columns.iter().map(|column| column.ours).collect(),

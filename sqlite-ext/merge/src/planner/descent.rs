@@ -12,7 +12,7 @@ use maniac_base::Version;
 use maniac_changeset::Target;
 use maniac_diff::{TableMatch, match_tables};
 use maniac_sqlite_format::{Schema, Table};
-use maniac_store::{Snapshot, VersionRef};
+use maniac_store::{Snapshot, StoreError, VersionRef};
 
 use super::renames::{Rename, is_guessed, prove};
 use super::scan::append_table;
@@ -113,12 +113,11 @@ fn trace(
     let mut since = base.version();
     // If the ancestor is on another branch, start at the merge that brought it here.
     if let Some(version) = side.merge_of(base) {
-        (since, schema) = (version, schema_at(side, version)?);
+        let merge = snapshot_at(side, version).ok()?;
+        (since, schema) = (version, schema_of(&merge).ok()?);
         let is_plain = !match_tables(base_schema, &schema).iter().any(is_guessed);
         let merged = (!is_plain).then(|| through_merge((base, base_schema), (side, version), &schema, merges));
-        traced = merged
-            .flatten()
-            .or_else(|| step(&traced, renames, (base, base_schema), (&snapshot_at(side, version)?, &schema)))?;
+        traced = merged.flatten().or_else(|| step(&traced, renames, (base, base_schema), (&merge, &schema)))?;
     }
     // A virtual base may be newer than the side.
     if side.version() < since {
@@ -128,7 +127,7 @@ fn trace(
     for entry in side.store().entries(side.branch(), since).ok()?.local().up_to(side.version()).transactions() {
         let entry = entry.ok()?;
         if !entry.schema.is_empty() || entry.derived && entry.references.is_none() {
-            let (before, after) = (snapshot_at(side, entry.base)?, snapshot_at(side, entry.version)?);
+            let (before, after) = (snapshot_at(side, entry.base).ok()?, snapshot_at(side, entry.version).ok()?);
             let next = schema_of(&after).ok()?;
             let kept = step(&traced, renames, (&before, &schema), (&after, &next))?;
             traced.retain(|_, (origin, _)| !kept.values().any(|(other, _)| Arc::ptr_eq(origin, other)));
@@ -149,13 +148,10 @@ fn trace(
     Some(traced)
 }
 
-fn snapshot_at(lineage: &Snapshot, version: Version) -> Option<Snapshot> {
+/// Returns the state that the branch of `lineage` had at a version of the store.
+pub fn snapshot_at(lineage: &Snapshot, version: Version) -> Result<Snapshot, StoreError> {
     let (store, branch) = (lineage.store(), lineage.branch());
-    store.snapshot(branch, store.refs().resolve(branch, VersionRef::Version(version)).ok()?).ok()
-}
-
-fn schema_at(lineage: &Snapshot, version: Version) -> Option<Arc<Schema>> {
-    schema_of(&snapshot_at(lineage, version)?).ok()
+    store.snapshot(branch, store.refs().resolve(branch, VersionRef::Version(version))?)
 }
 
 /// Advances the trace across one schema change.
@@ -181,7 +177,7 @@ fn through_merge(
     merges: &mut usize,
 ) -> Option<Traced> {
     *merges = merges.checked_sub(1)?;
-    let before = snapshot_at(side, Version(version.0 - 1))?;
+    let before = snapshot_at(side, Version(version.0 - 1)).ok()?;
     let ancestor = before.merge_bases(source.0).ok()?.newest;
     let (ancestor, own) = ((&ancestor, &schema_of(&ancestor).ok()?), (&before, &schema_of(&before).ok()?));
     let (own, theirs) = (pairs(ancestor, own, &[], merges).ok()?, pairs(ancestor, source, &[], merges).ok()?);

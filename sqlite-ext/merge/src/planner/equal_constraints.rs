@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maniac_sqlite_format::{Schema, Table, has_keyword, same_statement, tokens};
+use maniac_sqlite_format::{Schema, same_statement};
 
 use super::lineages::{Lineage, Schemas};
 use super::plan::MergePlan;
@@ -15,14 +15,9 @@ pub fn has_equal_constraints(Schemas { ours, theirs, .. }: &Schemas, lineages: &
     let mut dropped = ours.tables.iter().chain(&theirs.tables).filter(|table| plan.tables.table(&table.name).is_none());
     plan.replayed.rows() == 0
         && shared.all(|(ours, theirs)| ours.table.name == theirs.table.name)
-        && !dropped.any(|parent| plan.tables.tables.iter().any(|child| refers_to(child, parent)))
+        && !dropped.any(|parent| plan.tables.tables.iter().any(|child| child.refers_to(&parent.name)))
         && here.keys().eq(there.keys())
         && here.values().zip(there.values()).all(|(here, there)| same_statement(here, there))
-}
-
-fn refers_to(child: &Table, parent: &Table) -> bool {
-    let tokens = tokens(&child.sql).unwrap_or_default();
-    tokens.windows(2).any(|pair| pair[0].is("references") && pair[1].unquoted().eq_ignore_ascii_case(&parent.name))
 }
 
 /// Returns the SQL of the tables that are shared with `other` and of their unique indexes, by name.
@@ -30,7 +25,7 @@ fn definitions<'s>(schema: &'s Schema, other: &Schema, plan: &MergePlan) -> BTre
     let is_shared = |table: &str| other.table(table).is_some() && !plan.rules.is_local(table);
     let definitions = schema.rows.iter().filter(|row| is_shared(&row.table_name)).filter_map(|row| {
         let sql = row.sql.as_deref()?;
-        let is_constraint = row.kind == "table" || row.kind == "index" && has_keyword(sql, "unique");
+        let is_constraint = row.kind == "table" || row.is_unique_index();
         is_constraint.then(|| (row.name.to_ascii_lowercase(), sql))
     });
     definitions.collect()

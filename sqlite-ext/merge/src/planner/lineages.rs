@@ -33,6 +33,14 @@ pub struct SideTable {
 }
 
 impl Lineage {
+    pub fn ours(&self) -> Option<&SideTable> {
+        self.ours.as_ref()
+    }
+
+    pub fn theirs(&self) -> Option<&SideTable> {
+        self.theirs.as_ref()
+    }
+
     /// Returns the ancestor's name for the table, or else the new table's, so that both directions
     /// of a merge report the same name.
     pub fn name(&self) -> &str {

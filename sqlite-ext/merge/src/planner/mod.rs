@@ -50,21 +50,21 @@ mod written_columns;
 
 use maniac_store::{MergeBases, Snapshot};
 
-pub use self::descent::descent;
+pub use self::descent::{descent, snapshot_at};
 use self::diff::Diff;
 pub use self::key::integer_key;
 use self::later_writes::LaterWrites;
-use self::lineages::Schemas;
+use self::lineages::{Lineage, Schemas};
 pub use self::options::MergeOptions;
 use self::overlap::Overlap;
 use self::plan::Omitted;
-pub use self::plan::{Index, IndexStep, KeyCollision, MergePlan, Renumbered, SchemaObject, Statement};
+pub use self::plan::{Index, IndexStep, KeyCollision, MergePlan, ObjectKey, Renumbered, SchemaObject, Statement};
 pub use self::relocation::plan_relocation;
 pub use self::renames::Rename;
 pub use self::renumbering::{Constraints, Reference, id_column, new_id};
 pub use self::rowids::{PreferredRowid, Rowids, rowid_name};
 use self::ruled_tables::LocalTables;
-pub use self::scan::{append_table, changes, count_rows};
+pub use self::scan::{changes, count_rows};
 pub use self::schema::in_main;
 pub use self::scope::Scope;
 use self::stages::{Decided, Matched};
@@ -171,8 +171,7 @@ fn plan_undo(
     // Only the increments add up, because they alone notice a second run.
     decided.merge_rows(&omitted, MergeOptions { may_repeat: true, ..options }, &mut plan)?;
     overlap::add_conflicts(&mut plan.conflicts, overlapping);
-    plan.rowids =
-        [Some(decided.rowids(theirs, |lineage| &lineage.theirs)), Some(decided.rowids(ours, |lineage| &lineage.ours))];
+    plan.rowids = [Some(decided.rowids(theirs, Lineage::theirs)), Some(decided.rowids(ours, Lineage::ours))];
     plan.resolves_constraints &= policy != Policy::Abort
         && !scope.is_script
         && !scope.ignores_foreign_keys

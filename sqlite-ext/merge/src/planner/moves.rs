@@ -61,11 +61,11 @@ pub enum AppliedTo {
 }
 
 /// One side of the merge.
-struct Side<'m> {
-    snapshot: &'m Snapshot,
-    changeset: Spool,
-    present: fn(&Lineage) -> Option<&SideTable>,
-    documents: &'m Documents,
+pub struct Side<'m> {
+    pub snapshot: &'m Snapshot,
+    pub changeset: Spool,
+    pub present: fn(&Lineage) -> Option<&SideTable>,
+    pub documents: &'m Documents,
 }
 
 /// The full-text tables of one side whose documents are identified only by their rowids.
@@ -93,23 +93,7 @@ struct Edits {
 }
 
 /// Takes the moves out of both sides' changes.
-pub fn extract(
-    lineages: &[Lineage],
-    (ours, base_to_ours, our_documents): (&Snapshot, Spool, &Documents),
-    (theirs, base_to_theirs, their_documents): (&Snapshot, Spool, &Documents),
-) -> Result<Moves, MergeError> {
-    let here = Side {
-        snapshot: ours,
-        changeset: base_to_ours,
-        present: |lineage| lineage.ours.as_ref(),
-        documents: our_documents,
-    };
-    let there = Side {
-        snapshot: theirs,
-        changeset: base_to_theirs,
-        present: |lineage| lineage.theirs.as_ref(),
-        documents: their_documents,
-    };
+pub fn extract(lineages: &[Lineage], here: Side<'_>, there: Side<'_>) -> Result<Moves, MergeError> {
     let (mut moved_here, mut moved_there, mut free) = (HashMap::new(), HashMap::new(), HashMap::new());
     let (mut our_parts, mut their_parts) = (BTreeMap::new(), BTreeMap::new());
     let mut unmatched = BTreeSet::new();

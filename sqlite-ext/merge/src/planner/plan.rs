@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use maniac_base::Value;
-use maniac_sqlite_format::{Schema, quote_identifier};
+use maniac_sqlite_format::{Schema, SchemaRow, quote_identifier};
 
 use super::rowids::Rowids;
 use crate::conflict::Conflict;
@@ -138,8 +138,25 @@ pub struct SchemaObject {
     pub kind: String,
     /// The name of the object.
     pub name: String,
+    /// The name of the object's table.
+    pub table: String,
     /// The CREATE statement.
     pub sql: String,
+}
+
+/// The type and the lower-case name of a schema object.
+pub type ObjectKey = (String, String);
+
+impl SchemaObject {
+    /// Returns `None` for an automatic index.
+    pub fn of(row: &SchemaRow) -> Option<SchemaObject> {
+        let table = row.table_name.clone();
+        Some(SchemaObject { kind: row.kind.clone(), name: row.name.clone(), table, sql: row.sql.clone()? })
+    }
+
+    pub fn key(&self) -> ObjectKey {
+        (self.kind.clone(), self.name.to_ascii_lowercase())
+    }
 }
 
 /// A primary key under which both sides inserted different rows.

@@ -45,7 +45,7 @@ impl Rename {
             .columns
             .iter()
             .position(|column| format!("{}.{}", old.name, column.name).eq_ignore_ascii_case(&self.from))?;
-        let to = new.columns.iter().position(|column| column.name.eq_ignore_ascii_case(&self.to))?;
+        let to = new.position(&self.to)?;
         let is_key = |table: &Table, column| table.key_position(column) != 0;
         (pair.columns[to] == Some(from) || !is_key(old, from) && !is_key(new, to)).then_some((from, to))
     }
@@ -77,9 +77,7 @@ pub fn prove(
     if !old.name.eq_ignore_ascii_case(&new.name) && !has_same_storage((before, old), (after, new))? {
         return Ok(None);
     }
-    let mut columns = Vec::from_iter(
-        new.columns.iter().map(|new| old.columns.iter().position(|old| old.name.eq_ignore_ascii_case(&new.name))),
-    );
+    let mut columns = Vec::from_iter(new.columns.iter().map(|new| old.position(&new.name)));
     for (from, to) in pair.columns.iter().enumerate().filter_map(|(to, from)| Some(((*from)?, to))) {
         let holds_no_own_data = new.key_position(to) != 0 || new.columns[to].generated != Generated::No;
         if (holds_no_own_data || is_altered_in_place((old, from), (new, to)))

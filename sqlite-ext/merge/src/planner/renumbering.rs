@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use maniac_base::Value;
 use maniac_changeset::{Change, Op, Record, TableHeader, Target, push_value};
-use maniac_history::{HistoryError, sql_literal};
-use maniac_sqlite_format::{Database, Schema, Table};
+use maniac_history::HistoryError;
+use maniac_sqlite_format::{Database, Schema, Table, quote_literal};
 use maniac_store::Snapshot;
 
 use super::key::integer_key;
@@ -312,7 +312,7 @@ pub fn explain_collisions(lineages: &[Lineage], constraints: Option<&Constraints
                 "both sides inserted a row into \"{}\" under one id (to keep both, give one another id; or, if only \
                  foreign keys hold these ids, run SELECT maniac_merge_rule({}, 'renumber'))",
                 table.name,
-                sql_literal(&Value::text(&table.name))
+                quote_literal(&table.name)
             ));
         }
     }

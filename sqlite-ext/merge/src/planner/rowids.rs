@@ -6,7 +6,7 @@ use std::cell::OnceCell;
 use std::collections::HashMap;
 
 use maniac_changeset::{Record, TableHeader};
-use maniac_sqlite_format::{Collation, Table, TableKind, quote_identifier};
+use maniac_sqlite_format::{Collation, ROWID_NAMES, Table, TableKind, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{is_refusal, sql_value};
 use maniac_store::{Snapshot, StoreError};
@@ -23,7 +23,7 @@ pub fn has_hidden_rowid(table: &Table) -> bool {
 pub fn rowid_name<'t>(tables: impl IntoIterator<Item = &'t Table>) -> Option<&'static str> {
     let columns: Vec<_> = tables.into_iter().flat_map(|table| &table.columns).collect();
     let free = |name: &&str| !columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
-    ["_rowid_", "rowid", "oid"].into_iter().find(free)
+    ROWID_NAMES.into_iter().find(free)
 }
 
 /// The rowids of one side of a merge.
@@ -55,10 +55,8 @@ impl Rowids {
             tables.filter(|pair| pair.iter().all(|table| has_hidden_rowid(table))).filter_map(|[own, merged]| {
                 let tests = own.key.iter().map(|part| {
                     let collation = match part.collation {
-                        Collation::NoCase => " COLLATE NOCASE",
-                        Collation::Rtrim => " COLLATE RTRIM",
-                        Collation::Binary => " COLLATE BINARY",
-                        _ => "",
+                        Collation::Unset | Collation::Other(_) => String::new(),
+                        _ => format!(" COLLATE {}", part.collation.name()),
                     };
                     let (name, position) =
                         (quote_identifier(&own.columns[part.column].name), own.key_position(part.column));

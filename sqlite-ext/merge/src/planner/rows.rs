@@ -56,12 +56,8 @@ fn collision(ours: &TableHeader<'_>, (theirs, insert): &(TableHeader<'_>, Change
     KeyCollision { our_table: ours.name.to_owned(), their_table: theirs.name.to_owned(), key }
 }
 
-/// Adds the row changes and the row conflicts to the plan.
-pub fn plan(sides: &Sides<'_>, plan: &mut MergePlan) -> Result<()> {
-    Rows::new(sides).plan(plan)
-}
-
-struct Rows<'m> {
+/// Adds the row changes and the row conflicts to a plan.
+pub struct Rows<'m> {
     sides: &'m Sides<'m>,
     shapes: HashMap<Part, Shape>,
     /// The rules of the tables in which both sides have changed a row.
@@ -98,7 +94,7 @@ impl MergedRows {
 }
 
 impl<'m> Rows<'m> {
-    fn new(sides: &'m Sides<'m>) -> Rows<'m> {
+    pub fn new(sides: &'m Sides<'m>) -> Rows<'m> {
         let mut rows = Rows {
             sides,
             shapes: HashMap::new(),
@@ -170,7 +166,7 @@ impl<'m> Rows<'m> {
         self.sides.lineages.iter().zip(self.sides.decisions).filter_map(report)
     }
 
-    fn plan(mut self, plan: &mut MergePlan) -> Result<()> {
+    pub fn plan(mut self, plan: &mut MergePlan) -> Result<()> {
         let (contended, mut ours) = (self.contended()?, Keyed::new());
         each(&contended, |header, change| {
             let Some((part, shape)) = self.part(&self.ours_by_name, &header) else { return };

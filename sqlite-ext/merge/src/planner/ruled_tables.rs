@@ -3,8 +3,6 @@
 use std::collections::HashSet;
 
 use maniac_changeset::Target;
-use maniac_diff::match_tables;
-use maniac_sqlite_format::Schema;
 use maniac_store::Snapshot;
 
 use super::lineages::Lineage;
@@ -54,9 +52,9 @@ impl LocalTables {
             [(ours, our_changes), (theirs, their_changes)].into_iter().filter(|_| !published.is_empty())
         {
             remove(changes, &published)?;
-            for pair in match_tables(&Schema::default(), &*schema_of(snapshot)?) {
-                if pair.new.as_ref().is_some_and(|table| published.contains(&table.name.to_ascii_lowercase())) {
-                    scan::append_table(snapshot, snapshot, &pair, changes)?;
+            for table in &schema_of(snapshot)?.tables {
+                if published.contains(&table.name.to_ascii_lowercase()) {
+                    scan::append_all_rows(snapshot, table, changes)?;
                 }
             }
         }

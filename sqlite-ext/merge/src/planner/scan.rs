@@ -1,5 +1,7 @@
 //! Counts the rows of a table, and reads the changes between snapshots.
 
+use std::sync::Arc;
+
 use maniac_base::PageSource;
 use maniac_changeset::{Group, invert};
 use maniac_diff::{TableMatch, list_table};
@@ -72,4 +74,10 @@ fn logged(older: &Snapshot, newer: &Snapshot) -> Option<Vec<u8>> {
 pub fn append_table(from: &Snapshot, to: &Snapshot, pair: &TableMatch, out: &mut Spool) -> Result<(), MergeError> {
     let rows = list_table(from, to, pair).map_err(|source| HistoryError::Diff { version: to.version(), source })?;
     Pieces::Listed(rows, Box::new([from.clone(), to.clone()])).try_for_each(|piece| out.extend(&piece?))
+}
+
+/// Appends an insert for each row of a table.
+pub fn append_all_rows(snapshot: &Snapshot, table: &Arc<Table>, out: &mut Spool) -> Result<(), MergeError> {
+    let pair = TableMatch { old: None, new: Some(table.clone()), columns: vec![None; table.columns.len()] };
+    append_table(snapshot, snapshot, &pair, out)
 }

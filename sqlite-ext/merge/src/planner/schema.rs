@@ -1,16 +1,15 @@
 //! Merges indexes, views and triggers, and generates the statements for the merged schema.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use maniac_sqlite_format::{
-    Generated, Schema, SchemaRow, Table, TableKind, has_keyword, merged_statement, quote_identifier, same_statement,
+    Generated, Schema, Table, TableKind, column_list, has_keyword, merged_statement, quote_identifier, same_statement,
     tokens,
 };
 
 use super::columns::MergedTable;
 use super::lineages::{Lineage, Schemas};
-use super::plan::{MergePlan, SchemaObject, Statement};
+use super::plan::{MergePlan, ObjectKey, SchemaObject, Statement};
 use super::rowids::rowid_name;
 use super::tables::{Decision, RowsFrom};
 use super::virtual_tables::virtual_tables;
@@ -18,42 +17,26 @@ use crate::conflict::{Conflict, Policy};
 
 /// Returns the schema objects that have SQL text.
 fn texts(schema: &Schema) -> Vec<SchemaObject> {
-    let rows = schema.rows.iter();
-    let object = |row: &Arc<SchemaRow>| {
-        Some(SchemaObject { kind: row.kind.clone(), name: row.name.clone(), sql: row.sql.clone()? })
-    };
-    rows.filter_map(object).collect()
+    schema.rows.iter().filter_map(|row| SchemaObject::of(row)).collect()
 }
 
 /// The user-defined indexes, views and triggers, by type and lower-case name.
-type Objects = BTreeMap<(String, String), Object>;
-
-#[derive(Clone)]
-struct Object {
-    object: SchemaObject,
-    /// The lower-case name of the object's table.
-    table: String,
-}
+type Objects = BTreeMap<ObjectKey, SchemaObject>;
 
 fn objects(schema: &Schema) -> Objects {
-    let rows = schema.rows.iter().filter_map(|row| {
-        let object = SchemaObject { kind: row.kind.clone(), name: row.name.clone(), sql: row.sql.clone()? };
-        let own = row.kind != "table" && !row.name.to_ascii_lowercase().starts_with("sqlite_");
-        let key = (row.kind.clone(), row.name.to_ascii_lowercase());
-        own.then(|| (key, Object { object, table: row.table_name.to_ascii_lowercase() }))
-    });
-    rows.collect()
+    let all = texts(schema).into_iter().map(|object| (object.key(), object));
+    all.filter(|((kind, name), _)| kind != "table" && !name.starts_with("sqlite_")).collect()
 }
 
 /// Returns the unique indexes that only our side has.
 pub fn unique_only_in_ours(schemas: &Schemas) -> Vec<String> {
     let (base, ours, theirs) = (objects(&schemas.base), objects(&schemas.ours), objects(&schemas.theirs));
-    let unique = ours.iter().filter(|(key, index)| key.0 == "index" && has_keyword(&index.object.sql, "unique"));
+    let unique = ours.iter().filter(|(key, index)| key.0 == "index" && has_keyword(&index.sql, "unique"));
     let alone = unique.filter(|(key, index)| {
         let mut others = [&base, &theirs].into_iter().filter_map(|side| side.get(*key));
-        !others.any(|other| same_statement(&other.object.sql, &index.object.sql))
+        !others.any(|other| same_statement(&other.sql, &index.sql))
     });
-    alone.map(|(_, index)| index.object.name.clone()).collect()
+    alone.map(|(_, index)| index.name.clone()).collect()
 }
 
 /// Fills in statements, objects and conflicts.
@@ -65,10 +48,10 @@ pub fn plan(schemas: &Schemas, lineages: &[Lineage], decisions: &[Decision], pol
     let keys: BTreeSet<_> = base.keys().chain(ours.keys()).chain(theirs.keys()).collect();
     for key in keys {
         let (before, here, there) = (base.get(key), ours.get(key), theirs.get(key));
-        let text = |object: Option<&Object>| object.map(|object| object.object.sql.clone());
+        let text = |object: Option<&SchemaObject>| object.map(|object| object.sql.clone());
         let exactly = |one, other| text(one) == text(other);
-        let alike = |one: Option<&Object>, other: Option<&Object>| match (one, other) {
-            (Some(one), Some(other)) => same_statement(&one.object.sql, &other.object.sql),
+        let alike = |one: Option<&SchemaObject>, other: Option<&SchemaObject>| match (one, other) {
+            (Some(one), Some(other)) => same_statement(&one.sql, &other.sql),
             (one, other) => one.is_none() && other.is_none(),
         };
         let chosen = if let Some(policy) = resolved.choice(here, there) {
@@ -84,8 +67,7 @@ pub fn plan(schemas: &Schemas, lineages: &[Lineage], decisions: &[Decision], pol
             continue;
         } else {
             let Some(any) = here.or(there).or(before) else { continue };
-            let conflict =
-                Conflict::of_object(&key.0, &any.object.name, reason(here.is_some(), there.is_some()), policy);
+            let conflict = Conflict::of_object(&key.0, &any.name, reason(here.is_some(), there.is_some()), policy);
             plan.schema_conflicts.push(Conflict {
                 old: text(before),
                 current: text(here),
@@ -97,9 +79,9 @@ pub fn plan(schemas: &Schemas, lineages: &[Lineage], decisions: &[Decision], pol
         merged.extend(chosen.map(|object| (key.clone(), object.clone())));
     }
     for (key, object) in &ours {
-        if merged.get(key).map(|object| &object.object.sql) != Some(&object.object.sql) {
+        if merged.get(key).map(|object| &object.sql) != Some(&object.sql) {
             let kind = ["index", "view", "trigger"].into_iter().find(|kind| *kind == key.0).unwrap_or_default();
-            let name = &object.object.name;
+            let name = &object.name;
             plan.push(kind, name, format!("DROP {kind} IF EXISTS main.{}", quote_identifier(name)));
         }
     }
@@ -107,16 +89,20 @@ pub fn plan(schemas: &Schemas, lineages: &[Lineage], decisions: &[Decision], pol
     tables(lineages, decisions, schemas, plan);
     for kind in ["index", "view", "trigger"] {
         let of_kind = merged.iter().filter(|(key, _)| key.0 == kind);
-        plan.objects.extend(of_kind.map(|(_, object)| object.object.clone()));
+        plan.objects.extend(of_kind.map(|(_, object)| object.clone()));
     }
 }
 
 /// Merges the SQL text of an object that both sides changed, token by token.
-fn merge_object(before: Option<&Object>, here: Option<&Object>, there: Option<&Object>) -> Option<Object> {
+fn merge_object(
+    before: Option<&SchemaObject>,
+    here: Option<&SchemaObject>,
+    there: Option<&SchemaObject>,
+) -> Option<SchemaObject> {
     let (before, here, there) = (before?, here?, there?);
-    let sql = merged_statement(&before.object.sql, &here.object.sql, &there.object.sql)?;
-    let table = if here.table == before.table { &there.table } else { &here.table };
-    Some(Object { object: SchemaObject { sql, ..here.object.clone() }, table: table.clone() })
+    let sql = merged_statement(&before.sql, &here.sql, &there.sql)?;
+    let table = if here.table.eq_ignore_ascii_case(&before.table) { &there.table } else { &here.table };
+    Some(SchemaObject { sql, table: table.clone(), ..here.clone() })
 }
 
 fn reason(here: bool, there: bool) -> &'static str {
@@ -147,9 +133,9 @@ impl ResolvedTables {
         resolved
     }
 
-    fn choice(&self, here: Option<&Object>, there: Option<&Object>) -> Option<Policy> {
-        let found = here.is_some_and(|object| self.here.contains(&object.table))
-            || there.is_some_and(|object| self.there.contains(&object.table));
+    fn choice(&self, here: Option<&SchemaObject>, there: Option<&SchemaObject>) -> Option<Policy> {
+        let found = here.is_some_and(|object| self.here.contains(&object.table.to_ascii_lowercase()))
+            || there.is_some_and(|object| self.there.contains(&object.table.to_ascii_lowercase()));
         found.then_some(self.policy)
     }
 }
@@ -160,8 +146,8 @@ fn check_duplicate_names(lineages: &[Lineage], decisions: &[Decision], merged: &
     let tables = decisions.iter().zip(lineages).filter(|(_, lineage)| !lineage.is_shadow());
     let tables = tables.filter_map(|(decision, _)| Some(("table", decision.merged.as_ref()?.table.name.clone())));
     let objects = merged.values().filter_map(|object| {
-        let kind = ["index", "view"].into_iter().find(|kind| *kind == object.object.kind)?;
-        Some((kind, object.object.name.clone()))
+        let kind = ["index", "view"].into_iter().find(|kind| *kind == object.kind)?;
+        Some((kind, object.name.clone()))
     });
     for (kind, name) in tables.chain(objects) {
         let Some(other) = taken.insert(name.to_ascii_lowercase(), kind) else { continue };
@@ -187,18 +173,18 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
             // Dropping a virtual table also drops its shadow tables.
             plan.push_for_table("DROP TABLE IF EXISTS", &ours.table.name);
         } else if let (true, false, Some(merged)) = (decision.make, decision.drop, &decision.merged) {
-            let mut aside = format!("maniac_merge_{}", ours.table.name);
-            while names.contains(&aside.to_ascii_lowercase()) {
-                aside.push('_');
+            let mut temporary = format!("maniac_merge_{}", ours.table.name);
+            while names.contains(&temporary.to_ascii_lowercase()) {
+                temporary.push('_');
             }
-            moves.push((lineage, merged, aside));
+            moves.push((lineage, merged, temporary));
         }
     }
-    for (lineage, _, aside) in &moves {
+    for (lineage, _, temporary) in &moves {
         let Some(ours) = &lineage.ours else { continue };
         let (table, name) = (&*ours.table, ours.table.name.clone());
-        let sql = format!("ALTER TABLE main.{} RENAME TO {}", quote_identifier(&name), quote_identifier(aside));
-        let otherwise = copied_aside(table, aside);
+        let sql = format!("ALTER TABLE main.{} RENAME TO {}", quote_identifier(&name), quote_identifier(temporary));
+        let otherwise = moved_by_copy(table, temporary);
         plan.statements.push(Statement { sql, kind: "table", name, fills: false, otherwise });
     }
     let made = || both().filter(|(_, decision)| decision.make);
@@ -219,27 +205,27 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
         }
         plan.push("table", &table.name, in_main(&table.sql));
     }
-    for (lineage, merged, aside) in &moves {
-        copy(lineage, merged, aside, plan);
+    for (lineage, merged, temporary) in &moves {
+        copy(lineage, merged, temporary, plan);
     }
 }
 
 /// Returns statements that move a table's rows to a new table without ALTER TABLE.
-fn copied_aside(table: &Table, aside: &str) -> Vec<String> {
-    let columns: Vec<String> = table.changeset_columns().map(|(_, column)| quote_identifier(&column.name)).collect();
-    let (name, aside, columns) = (quote_identifier(&table.name), quote_identifier(aside), columns.join(", "));
+fn moved_by_copy(table: &Table, temporary: &str) -> Vec<String> {
+    let columns = column_list(table.changeset_columns().map(|(_, column)| &column.name));
+    let (name, temporary) = (quote_identifier(&table.name), quote_identifier(temporary));
     let rowid =
         rowid_name([table]).filter(|_| !table.without_rowid).map(|name| format!("{name}, ")).unwrap_or_default();
     vec![
-        format!("CREATE TABLE main.{aside} AS SELECT {columns} FROM main.{name} WHERE 0"),
-        format!("INSERT INTO main.{aside}({rowid}{columns}) SELECT {rowid}{columns} FROM main.{name}"),
+        format!("CREATE TABLE main.{temporary} AS SELECT {columns} FROM main.{name} WHERE 0"),
+        format!("INSERT INTO main.{temporary}({rowid}{columns}) SELECT {rowid}{columns} FROM main.{name}"),
         format!("DROP TABLE main.{name}"),
     ]
 }
 
 /// Plans the copy of our rows into a rebuilt table, as SQLite's manual describes for ALTER TABLE.
-fn copy(lineage: &Lineage, merged: &MergedTable, aside: &str, plan: &mut MergePlan) {
-    let (Some(ours), new, aside) = (&lineage.ours, &merged.table, quote_identifier(aside)) else { return };
+fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut MergePlan) {
+    let (Some(ours), new, temporary) = (&lineage.ours, &merged.table, quote_identifier(temporary)) else { return };
     let old = &ours.table;
     let (mut to, mut from) = (Vec::new(), Vec::new());
     for (column, before) in new.columns.iter().zip(&merged.from_ours) {
@@ -253,10 +239,10 @@ fn copy(lineage: &Lineage, merged: &MergedTable, aside: &str, plan: &mut MergePl
     from.extend(rowid.map(str::to_owned));
     debug_assert!(matches!(new.kind, TableKind::Ordinary | TableKind::Shadow { .. }));
     let (name, to, from) = (quote_identifier(&new.name), to.join(", "), from.join(", "));
-    let sql = format!("INSERT OR ABORT INTO main.{name}({to}) SELECT {from} FROM main.{aside}");
+    let sql = format!("INSERT OR ABORT INTO main.{name}({to}) SELECT {from} FROM main.{temporary}");
     let name = new.name.clone();
     plan.statements.push(Statement { sql, kind: "table", name: name.clone(), fills: true, otherwise: Vec::new() });
-    plan.push("table", &new.name, format!("DROP TABLE main.{aside}"));
+    plan.push("table", &new.name, format!("DROP TABLE main.{temporary}"));
     plan.reshaped.push(new.name.clone());
 }
 

@@ -13,6 +13,7 @@ use super::lineages::Schemas;
 use super::renames::schema_cookie;
 use super::virtual_tables::{Content, virtual_tables};
 use crate::error::{MergeError, Result};
+use crate::number::Number;
 use crate::rules::{Rule, Rules};
 use crate::spool::Spool;
 
@@ -134,12 +135,5 @@ fn find_counter<'s>(schemas: &'s Schemas, table: &str, column: &str, has_rowids:
 
 /// Returns the amount by which a number has changed.
 pub fn difference(old: Field<'_>, new: Field<'_>) -> Option<Value<'static>> {
-    let amount = match (old.value()?, new.value()?) {
-        (Value::Integer(old), Value::Integer(new)) => return new.checked_sub(old).map(Value::Integer),
-        (Value::Integer(old), Value::Real(new)) => new - old as f64,
-        (Value::Real(old), Value::Integer(new)) => new as f64 - old,
-        (Value::Real(old), Value::Real(new)) => new - old,
-        _ => return None,
-    };
-    amount.is_finite().then_some(Value::Real(amount))
+    (Number::of(&new.value()?)? - Number::of(&old.value()?)?).value()
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use maniac_changeset::{Change, Op, TableHeader};
 use maniac_sqlite_format::{Schema, TableKind, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_sqlite_host::sql_value;
+use maniac_sqlite_host::{row_values, sql_value};
 use maniac_store::Snapshot;
 
 use super::key::integer_key;
@@ -18,7 +18,7 @@ use crate::identity::ids::has_unique_key;
 use crate::key_filter::KeyFilter;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
-use crate::search::reader::{prepare_if_valid, values};
+use crate::search::reader::prepare_if_valid;
 use crate::spool::Spool;
 
 /// The changes of a side, its snapshot and its schema.
@@ -123,7 +123,7 @@ pub fn exchanged_ids([base, ours, theirs]: [&Snapshot; 3], shared: &[IdsByTable;
                     continue;
                 };
                 for id in ids {
-                    for row in read.query_map([id], values)? {
+                    for row in read.query_map([id], |row| Ok(row_values(row)))? {
                         moved.extend(find.exists((id, sql_value(&row?[0])))?.then_some(id));
                     }
                 }

@@ -2,8 +2,7 @@
 
 use std::collections::HashMap;
 
-use maniac_diff::match_tables;
-use maniac_sqlite_format::{Database, Schema, has_keyword};
+use maniac_sqlite_format::{Database, has_keyword};
 use maniac_store::Snapshot;
 
 use super::columns::MergedTable;
@@ -24,11 +23,12 @@ use super::tables::{self, Decision, Edited, edited};
 use super::virtual_tables::{self, Replacements, SearchInputs};
 use super::written_columns::WrittenColumns;
 use super::{rows, scan, schema};
-use crate::conflict::Policy;
+use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
 use crate::planner::{undeclared_index, undeclared_indexes};
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
+use crate::trigger::Trigger;
 
 /// Stage 2: each table and column, paired with its versions on both sides.
 pub struct Matched<'s> {
@@ -107,7 +107,20 @@ impl<'s> Decided<'s> {
         {
             schema::plan(&diff.schemas, lineages, decisions, policy, plan);
         }
+        decided.find_unknown_triggers(policy, plan);
         Ok(decided)
+    }
+
+    /// Adds a conflict for each trigger that cannot be parsed, and names a table that they changed.
+    fn find_unknown_triggers(&self, policy: Policy, plan: &mut MergePlan) {
+        for (row, trigger) in Trigger::all(&self.diff.schemas.ours).chain(Trigger::all(&self.diff.schemas.theirs)) {
+            if trigger.event.is_none() && trigger.writes.iter().any(|write| self.edited.there.contains(&write.table)) {
+                let conflict = Conflict::of_object("trigger", &row.name, UNKNOWN_TRIGGER, policy);
+                if plan.schema_conflicts.iter().all(|known| known.key != conflict.key) {
+                    plan.schema_conflicts.push(conflict);
+                }
+            }
+        }
     }
 
     fn find_incomplete_migrations(&self, options: MergeOptions<'_>, plan: &mut MergePlan) -> Result<()> {
@@ -156,7 +169,8 @@ impl<'s> Decided<'s> {
             is_revert,
         }
         .run()?;
-        let (whole, moves) = (&replaced.whole(self.refilled_rows()?)?, &self.match_rows(replaced, options, plan)?);
+        let whole = &replaced.rewritten(self.refilled_rows()?, &replaced.whole)?;
+        let moves = &self.match_rows(replaced, options, plan)?;
         searches.add_to(plan);
 
         let Decided { diff: Diff { schemas, settings, .. }, lineages, decisions, .. } = &*self;
@@ -172,7 +186,7 @@ impl<'s> Decided<'s> {
             rules,
             may_repeat,
         };
-        rows::plan(&sides, plan)?;
+        rows::Rows::new(&sides).plan(plan)?;
         for (lineage, decision) in lineages.iter().zip(decisions) {
             plan.tables.tables.extend(decision.merged.iter().map(|merged| merged.table.clone()));
             let overwritten = lineage.ours.iter().filter(|ours| decision.overwrites(&ours.table));
@@ -192,12 +206,9 @@ impl<'s> Decided<'s> {
         let refilled = self.lineages.iter().zip(&self.decisions).filter(|(_, decision)| decision.rows.is_whole());
         let names = Vec::from_iter(refilled.filter_map(|(lineage, _)| Some(&lineage.theirs.as_ref()?.table.name)));
         let (theirs, mut rows) = (self.diff.snapshots[2], self.diff.theirs.sibling());
-        if !names.is_empty() {
-            for pair in match_tables(&Schema::default(), &*schema_of(theirs)?) {
-                if pair.new.as_ref().is_some_and(|table| table.is_tracked() && names.contains(&&table.name)) {
-                    scan::append_table(theirs, theirs, &pair, &mut rows)?;
-                }
-            }
+        for table in schema_of(theirs)?.tables.iter().filter(|table| table.is_tracked() && names.contains(&&table.name))
+        {
+            scan::append_all_rows(theirs, table, &mut rows)?;
         }
         Ok(rows)
     }
@@ -209,8 +220,8 @@ impl<'s> Decided<'s> {
         options: MergeOptions<'_>,
         plan: &mut MergePlan,
     ) -> Result<Moves> {
-        let here = replaced.base_to_ours(std::mem::take(&mut self.diff.ours))?;
-        let there = replaced.base_to_theirs(std::mem::take(&mut self.diff.theirs))?;
+        let here = replaced.rewritten(std::mem::take(&mut self.diff.ours), &replaced.base_to_ours)?;
+        let there = replaced.rewritten(std::mem::take(&mut self.diff.theirs), &replaced.base_to_theirs)?;
         let Decided { diff: Diff { schemas, settings, .. }, lineages, .. } = &*self;
         let (snapshots @ [base, ours, theirs], mut renumbering) = (self.diff.snapshots, Renumbering::default());
         if let Some(constraints) = options.renumber {
@@ -235,7 +246,10 @@ impl<'s> Decided<'s> {
             let may_have_moved = !content.is_empty() && (base.is_draft() || side.merge_of(base).is_some());
             moves::Documents { may_have_moved, content }
         });
-        let mut moves = moves::extract(lineages, (ours, here, &documents[0]), (theirs, there, &documents[1]))?;
+        let here = moves::Side { snapshot: ours, changeset: here, present: Lineage::ours, documents: &documents[0] };
+        let there =
+            moves::Side { snapshot: theirs, changeset: there, present: Lineage::theirs, documents: &documents[1] };
+        let mut moves = moves::extract(lineages, here, there)?;
         if !plan.renumbered.is_empty() {
             moves.base_to_ours = renumbering.rewrite(&moves.base_to_ours)?.changes;
         }
@@ -268,13 +282,11 @@ impl<'s> Decided<'s> {
     }
 
     /// Returns the rowids that the rows of the merged tables have on one side.
-    pub fn rowids(&self, snapshot: &Snapshot, side: fn(&Lineage) -> &Option<SideTable>) -> Rowids {
+    pub fn rowids(&self, snapshot: &Snapshot, side: fn(&Lineage) -> Option<&SideTable>) -> Rowids {
         let pairs = self.lineages.iter().zip(&self.decisions);
         Rowids::new(
             snapshot,
-            pairs.filter_map(|(lineage, decision)| {
-                Some([&*side(lineage).as_ref()?.table, &*decision.merged.as_ref()?.table])
-            }),
+            pairs.filter_map(|(lineage, decision)| Some([&*side(lineage)?.table, &*decision.merged.as_ref()?.table])),
         )
     }
 }
@@ -283,3 +295,6 @@ const MOVED_DOCUMENT: &str = "a document has another rowid than in the merge bas
                               policy matches documents by their content, and gives new ones unused rowids)";
 const MOVED_ROW: &str = "it has no primary key, and a row that both sides changed may have another rowid, as after \
                          VACUUM (a policy may keep both versions of the row; declare a primary key)";
+
+const UNKNOWN_TRIGGER: &str = "its syntax is not understood, so a counter or an index that it maintains may become \
+    wrong (a policy merges the rows as they are)";

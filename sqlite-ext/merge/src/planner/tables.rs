@@ -74,7 +74,7 @@ impl Decision {
         Decision { drop: false, make: false, merged, rows: RowsFrom::Ours, resolved: false }
     }
 
-    fn theirs(lineage: &Lineage, rows: RowsFrom) -> Decision {
+    pub fn theirs(lineage: &Lineage, rows: RowsFrom) -> Decision {
         let merged = lineage.theirs.as_ref().map(|theirs| MergedTable {
             table: theirs.table.clone(),
             from_ours: vec![None; theirs.table.columns.len()],

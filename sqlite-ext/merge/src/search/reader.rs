@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use maniac_base::Value;
 use maniac_history::sql_literal;
 use maniac_sqlite_format::{quote_identifier, tokens};
-use maniac_sqlite_host::{base_value, is_refusal, sql_value};
+use maniac_sqlite_host::{base_value, is_refusal, row_values, sql_value};
 use rusqlite::{Connection, OptionalExtension, Result, Statement, params_from_iter};
 
 use super::index::{Document, SearchIndex, Storage};
@@ -28,10 +28,6 @@ pub struct Row {
 
 pub fn shadow_table(index: &str, suffix: &str) -> String {
     format!("main.{}", quote_identifier(&format!("{index}_{suffix}")))
-}
-
-pub fn values(row: &rusqlite::Row<'_>) -> Result<Vec<Value<'static>>> {
-    (0..row.as_ref().column_count()).map(|n| Ok(base_value(row.get_ref(n)?).into_owned())).collect()
 }
 
 /// Returns `None` if the statement names something that the connection lacks.
@@ -119,13 +115,21 @@ impl<'c> Reader<'c> {
     }
 
     pub fn row(&mut self, key: &Value<'_>) -> Result<Option<Row>> {
-        Ok(self.by_key.query_row([sql_value(key)], values).optional()?.map(|values| self.decode(values)))
+        Ok(self
+            .by_key
+            .query_row([sql_value(key)], |row| Ok(row_values(row)))
+            .optional()?
+            .map(|values| self.decode(values)))
     }
 
     /// Returns this version of a row that was read from another.
     pub fn same_row(&mut self, row: &Row) -> Result<Option<Row>> {
         let identity = params_from_iter(row.identity.iter().map(sql_value));
-        Ok(self.by_identity.query_row(identity, values).optional()?.map(|values| self.decode(values)))
+        Ok(self
+            .by_identity
+            .query_row(identity, |row| Ok(row_values(row)))
+            .optional()?
+            .map(|values| self.decode(values)))
     }
 
     fn decode(&self, values: Vec<Value<'static>>) -> Row {
@@ -166,7 +170,9 @@ impl<'c> Reader<'c> {
         };
         let mut found = Vec::new();
         for rowid in rowids {
-            let Some(mut stored) = self.document.query_row([rowid], values).optional()? else { continue };
+            let Some(mut stored) = self.document.query_row([rowid], |row| Ok(row_values(row))).optional()? else {
+                continue;
+            };
             let document = match (self.index.storage, row) {
                 (Storage::Own, _) => stored.split_off(1),
                 (_, Some(row)) if row.is_indexed == Some(true) => row.computed.iter().flatten().cloned().collect(),

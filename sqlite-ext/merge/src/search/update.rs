@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use maniac_base::Value;
 use maniac_history::JsonObject;
-use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_format::{column_list, quote_identifier};
 use maniac_sqlite_host::{HostError, base_value, sql_value};
 use rusqlite::{Connection, ErrorCode, Statement, params_from_iter};
 
@@ -89,7 +89,7 @@ struct Update<'c> {
 impl<'c> Update<'c> {
     fn new(db: &'c Connection, index: &'c SearchIndex, policy: Policy) -> rusqlite::Result<Update<'c>> {
         let (name, marks) = (quote_identifier(&index.name), ", ?".repeat(index.columns.len()));
-        let columns = Vec::from_iter(index.columns.iter().map(|name| quote_identifier(name))).join(", ");
+        let columns = column_list(&index.columns);
         let delete = match index.storage {
             Storage::Own | Storage::Contentless { can_delete: true } => {
                 format!("DELETE FROM main.{name} WHERE rowid = ?")
@@ -113,7 +113,8 @@ impl<'c> Update<'c> {
 
     fn add_keys_of_changed_documents(&mut self, keys: &str) -> Result<()> {
         let mut insert = self.db.prepare(&format!("INSERT INTO temp.{keys} VALUES (?)"))?;
-        let mut add = |rowid| {
+        self.index.changed_documents.try_for_each(&mut |_, change| {
+            let Some(Some(Value::Integer(rowid))) = change.keyed().values().next() else { return Ok(()) };
             for version in self.versions.iter_mut().flatten() {
                 let Some(mut key) = version.key_of(rowid)? else { continue };
                 if let Some(row) = version.row(&key)? {
@@ -122,14 +123,7 @@ impl<'c> Update<'c> {
                 insert.execute([sql_value(&key)])?;
             }
             Ok(())
-        };
-        let mut outcome: rusqlite::Result<()> = Ok(());
-        self.index.changed_documents.for_each(&mut |_, change| {
-            if let (Ok(()), Some(Some(Value::Integer(rowid)))) = (&outcome, change.keyed().values().next()) {
-                outcome = add(rowid);
-            }
-        })?;
-        Ok(outcome?)
+        })
     }
 
     fn run(mut self, keys: &str) -> rusqlite::Result<Vec<Conflict>> {

@@ -2,7 +2,7 @@
 
 pub mod references;
 
-use maniac_sqlite_format::{Affinity, Schema, Table};
+use maniac_sqlite_format::{Affinity, Schema, Table, quote_literal};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
 
@@ -69,7 +69,7 @@ pub fn is_named_as_counter(column: &str) -> bool {
 }
 
 fn declaration(target: &str, rule: &Rule) -> String {
-    format!("SELECT maniac_merge_rule('{}', '{}')", target.replace('\'', "''"), rule.to_string().replace('\'', "''"))
+    format!("SELECT maniac_merge_rule({}, {})", quote_literal(target), quote_literal(&rule.to_string()))
 }
 
 struct Check<'c> {

@@ -36,8 +36,9 @@ struct Frame {
 }
 
 impl Undo {
-    /// Returns the conflicts of the undo, and the lines of its script if none prevents it. The script
-    /// checks the constraints when it runs, because this SQLite may lack the application's extensions.
+    /// Returns the conflicts of the undo, and the lines of its script if none prevents it. The
+    /// script checks the constraints when it runs, because this SQLite may lack the application's
+    /// extensions.
     ///
     /// # Errors
     /// `BadArgument` if a script could not check all that it overwrites, or an error of a merge.

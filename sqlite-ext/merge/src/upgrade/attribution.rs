@@ -7,10 +7,11 @@ use std::collections::HashMap;
 
 use maniac_base::Value;
 use maniac_sqlite_format::Collation;
+use maniac_sqlite_host::encoded;
 
 use super::comparison::{Comparison, Upgrades, Versions};
 use super::edits::{Edit, Edits};
-use super::row::{Cell, Row, encoded};
+use super::row::{Cell, Row};
 use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
 use crate::identity::alignment::{OURS, THEIRS};

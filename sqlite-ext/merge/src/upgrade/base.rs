@@ -140,7 +140,7 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Undoes our changes of the objects that are no part of a schema version, unless they made them too.
+    /// Undoes our changes of the objects outside the schema version, unless they made them too.
     fn restore_objects(&self) -> Result<()> {
         let (ours, theirs) = (self.upgrades.schema, schema_of(&self.upgrades.sides[THEIRS].snapshot)?);
         let has = |schema: &Schema, row: &SchemaRow| schema.rows.iter().any(|other| other.sql == row.sql);

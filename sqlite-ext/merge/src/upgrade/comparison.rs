@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use maniac_sqlite_format::Schema;
-use maniac_sqlite_host::ForeignKey;
 use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::{ForeignKey, encoded};
 use rusqlite::Connection;
 
 use super::edits::{Edit, Edits, Side};
-use super::row::{Cell, Layout, Row, encoded};
+use super::row::{Cell, Layout, Row};
 use crate::counters::Counters;
 use crate::error::Result;
 use crate::identity::alignment::{OURS, THEIRS};

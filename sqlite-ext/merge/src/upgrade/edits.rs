@@ -6,10 +6,11 @@ use maniac_base::checksum;
 use maniac_changeset::{Op, ROWID_COLUMN, Target};
 use maniac_diff::TableMatch;
 use maniac_sqlite_format::Schema;
+use maniac_sqlite_host::encoded;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
 
-use super::row::{Cell, Layout, Row, RowId, Values, encoded};
+use super::row::{Cell, Layout, Row, RowId, Values};
 use super::timeline::{Period, Phase, Timeline};
 use crate::error::Result;
 use crate::planner::{Rename, changes, descent};

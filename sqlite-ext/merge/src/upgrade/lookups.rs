@@ -12,12 +12,12 @@
 use std::collections::{BTreeMap, HashMap};
 
 use maniac_changeset::Op;
-use maniac_sqlite_format::{Table, quote_identifier};
-use maniac_sqlite_host::base_value;
+use maniac_sqlite_format::{Table, column_list, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::{encoded, row_values};
 
 use super::edits::Side;
-use super::row::{Cell, encoded};
+use super::row::Cell;
 use crate::apply::constraints;
 use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
@@ -80,14 +80,13 @@ struct Lookup<'l> {
 
 impl Lookup<'_> {
     fn read(&self, side: &Side) -> Result<BTreeMap<i64, Vec<Cell>>> {
-        let columns = Vec::from_iter(self.columns.iter().map(|name| quote_identifier(name))).join(", ");
+        let columns = column_list(&self.columns);
         let sql = format!("SELECT {columns} FROM {} WHERE _rowid_ = ?", quote_identifier(self.table));
         let db = to_snapshot(&side.snapshot)?;
         let (mut select, mut rows) = (db.prepare(&sql)?, BTreeMap::new());
         for &id in &self.differing {
             if let Some(row) = select.query([id])?.next()? {
-                let values = (0..self.columns.len()).map(|n| Ok(base_value(row.get_ref(n)?).into_owned()));
-                rows.insert(id, values.collect::<Result<_>>()?);
+                rows.insert(id, row_values(row));
             }
         }
         Ok(rows)

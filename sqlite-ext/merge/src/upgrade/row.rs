@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use maniac_base::{JsonObject, Value};
-use maniac_changeset::{Change, ROWID_COLUMN, TableHeader, Target, push_value};
+use maniac_changeset::{Change, ROWID_COLUMN, TableHeader, Target};
 use maniac_history::columns;
-use maniac_sqlite_format::{KeyForm, Schema, quote_identifier};
-use maniac_sqlite_host::{ForeignKey, base_value, is_constraint, is_refusal, sql_value};
+use maniac_sqlite_format::{KeyForm, Schema, column_list, quote_identifier};
+use maniac_sqlite_host::{ForeignKey, encoded, is_constraint, is_refusal, row_values, sql_value};
 use rusqlite::{Connection, OptionalExtension, params_from_iter};
 
 use crate::error::Result;
@@ -64,23 +64,13 @@ impl Layout {
         }))
     }
 
-    pub fn target(&self) -> Target<'_> {
-        Target { table: &self.table, null_key: self.null_key }
-    }
-
     pub fn has_key_of(&self, other: &Layout) -> bool {
         self.key.iter().map(|n| &self.columns[*n]).eq(other.key.iter().map(|n| &other.columns[*n]))
     }
 
-    fn column_list(&self) -> String {
-        self.columns.iter().map(|name| quote_identifier(name)).collect::<Vec<_>>().join(", ")
-    }
-
     pub fn read(self: &Rc<Self>, db: &Connection, key: &[Cell]) -> Result<Option<Row>> {
-        let mut select = db.prepare(&format!("SELECT {} {}", self.column_list(), self.selection))?;
-        let values = select.query_row(params_from_iter(key.iter().map(sql_value)), |row| {
-            (0..self.columns.len()).map(|n| Ok(base_value(row.get_ref(n)?).into_owned())).collect()
-        });
+        let mut select = db.prepare(&format!("SELECT {} {}", column_list(&self.columns), self.selection))?;
+        let values = select.query_row(params_from_iter(key.iter().map(sql_value)), |row| Ok(row_values(row)));
         Ok(values.optional()?.map(|values| Row { layout: self.clone(), values }))
     }
 
@@ -91,13 +81,10 @@ impl Layout {
 
     /// Calls `visit` with the key of each row of this table in `changes`.
     pub fn each_key(&self, changes: &Spool, visit: &mut dyn FnMut(&[Cell]) -> Result<()>) -> Result<()> {
-        let mut outcome = Ok(());
-        changes.for_each(&mut |header, change| {
-            if outcome.is_ok() && Target::of(&header) == self.target() {
-                outcome = visit(&key_of(&header, &change));
-            }
-        })?;
-        outcome
+        let own = Target { table: &self.table, null_key: self.null_key };
+        changes.try_for_each(&mut |header, change| {
+            if Target::of(&header) == own { visit(&key_of(&header, &change)) } else { Ok(()) }
+        })
     }
 }
 
@@ -141,17 +128,10 @@ impl Row {
     /// Inserts the row. Returns false if a constraint or an indexed expression refuses it.
     pub fn insert(&self, db: &Connection) -> Result<bool> {
         let (table, marks) = (quote_identifier(&self.layout.table), vec!["?"; self.values.len()].join(", "));
-        let sql = format!("INSERT OR IGNORE INTO main.{table}({}) VALUES ({marks})", self.layout.column_list());
+        let sql = format!("INSERT OR IGNORE INTO main.{table}({}) VALUES ({marks})", column_list(&self.layout.columns));
         match db.prepare(&sql)?.execute(params_from_iter(self.values.iter().map(sql_value))) {
             Err(error) if is_refusal(&error) || is_constraint(&error) => Ok(false),
             rows => Ok(rows? == 1),
         }
     }
-}
-
-/// Returns bytes that are equal for equal values.
-pub fn encoded<'v>(values: impl IntoIterator<Item = &'v Cell>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    values.into_iter().for_each(|value| push_value(&mut bytes, value));
-    bytes
 }

@@ -4,18 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use maniac_base::Value;
-use maniac_diff::match_tables;
-use maniac_history::columns;
+use maniac_history::each_row;
 use maniac_history::settings::Settings;
-use maniac_sqlite_format::{Schema, SchemaRow, TableKind, has_keyword, same_statement};
+use maniac_sqlite_format::{Schema, SchemaRow, TableKind, same_statement};
 use maniac_store::Snapshot;
 
 use crate::bookkeeping::{is_bookkeeping, migration_column};
 use crate::error::Result;
-use crate::planner::append_table;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
-use crate::spool::Spool;
 
 /// What the application records about its schema version.
 #[derive(Clone, Default, PartialEq)]
@@ -30,15 +27,10 @@ impl Stamp {
     pub fn read(snapshot: &Snapshot, schema: &Schema) -> Result<Stamp> {
         let user_version = Settings::read(snapshot)?.header.get("user_version").copied().unwrap_or_default();
         let mut stamp = Stamp { user_version, ..Stamp::default() };
-        for pair in match_tables(&Schema::default(), schema) {
-            let Some(column) = pair.new.as_deref().and_then(migration_column) else { continue };
-            let mut rows = Spool::new(snapshot.store());
-            append_table(snapshot, snapshot, &pair, &mut rows)?;
-            rows.for_each(&mut |header, change| {
-                let names = columns(schema, &header);
-                let position = |name: &str| names.iter().position(|known| known.eq_ignore_ascii_case(name));
-                stamp.add(column, &|name| change.keyed().values().nth(position(name)?)?);
-            })?;
+        for table in &schema.tables {
+            let Some(column) = migration_column(table) else { continue };
+            let field = |name: &str| table.changeset_columns().position(|(_, own)| own.name.eq_ignore_ascii_case(name));
+            each_row(snapshot, table, &mut |_, values| stamp.add(column, &|name| values.get(field(name)?).cloned()))?;
         }
         Ok(stamp)
     }
@@ -149,5 +141,5 @@ impl PartialEq for SchemaVersion {
 
 /// Returns true for a view or a plain index, which neither holds nor restricts rows.
 pub fn is_optional(row: &SchemaRow) -> bool {
-    row.kind == "view" || row.kind == "index" && row.sql.as_ref().is_some_and(|sql| !has_keyword(sql, "unique"))
+    row.kind == "view" || row.kind == "index" && !row.is_unique_index()
 }

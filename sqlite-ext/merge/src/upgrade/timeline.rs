@@ -1,11 +1,11 @@
 //! Divides a side's history since the merge base into upgrades and the edits between them.
 
 use maniac_base::Version;
-use maniac_store::{Snapshot, StoreError, VersionRef};
+use maniac_store::{Snapshot, StoreError};
 
 use super::schema_version::SchemaVersion;
 use crate::error::{MergeError, Result};
-use crate::planner::changes;
+use crate::planner::{changes, snapshot_at};
 use crate::schema_cache::schema_of;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,9 @@ impl Timeline {
         let kept = since.max(head.store().log().start().map_err(StoreError::from)?);
         for entry in head.store().entries(head.branch(), kept)?.local().up_to(head.version()).transactions() {
             let entry = entry?;
-            let (before, to) = match at(head, entry.base).and_then(|before| Ok((before, at(head, entry.version)?))) {
+            let (before, to) = match snapshot_at(head, entry.base)
+                .and_then(|before| Ok((before, snapshot_at(head, entry.version)?)))
+            {
                 Err(StoreError::HistoryPruned { .. }) => continue,
                 snapshots => snapshots?,
             };
@@ -64,11 +66,6 @@ impl Timeline {
     }
 }
 
-fn at(lineage: &Snapshot, version: Version) -> std::result::Result<Snapshot, StoreError> {
-    let (store, branch) = (lineage.store(), lineage.branch());
-    store.snapshot(branch, store.refs().resolve(branch, VersionRef::Version(version))?)
-}
-
 struct Reader {
     timeline: Timeline,
     version: SchemaVersion,
@@ -77,8 +74,8 @@ struct Reader {
 }
 
 impl Reader {
-    /// Adds a commit, whose phase applies if it changes the schema version. Unless it `stands_alone`, it
-    /// may show that earlier transactions were steps of the same upgrade.
+    /// Adds a commit, whose phase applies if it changes the schema version. Unless it
+    /// `stands_alone`, it may show that earlier transactions were steps of the same upgrade.
     fn add(&mut self, mut commit: Period, stands_alone: bool) -> Result<()> {
         let before = std::mem::replace(&mut self.version, SchemaVersion::read(&commit.to)?);
         if before == self.version {
@@ -132,5 +129,5 @@ impl Reader {
 
 /// Returns the state before a commit, if it is still stored.
 fn previous(commit: &Snapshot) -> Option<Snapshot> {
-    at(commit, Version(commit.version().0 - 1)).ok()
+    snapshot_at(commit, Version(commit.version().0 - 1)).ok()
 }

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use maniac_sqlite_format::{Affinity, has_keyword};
+use maniac_sqlite_host::syntax::ast::{Expr, Id, Name, Operator, Stmt, TriggerCmd, TriggerEvent};
+use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
+use maniac_sqlite_host::{ForeignKey, ReferentialAction};
 use rusqlite::Connection;
-use sqlite3_parser::Bump;
-use sqlite3_parser::ast::{Expr, Id, Name, Operator, Stmt, TriggerCmd, TriggerEvent};
 
 use super::catalog::{Definition, OBJECTS, Reason, calls_random};
 use super::query::{Equality, Nulls, Query, Scan, Term};
-use crate::script::{name_of, parse_statement};
 
 pub const FIRES_TRIGGER: Reason = "it fires a trigger that does more than update the same row";
 const UNKNOWN_KEY: Reason = "it runs the action of a foreign key whose columns cannot be compared";
@@ -28,33 +28,26 @@ pub enum Event {
 pub struct Referrer {
     pub child: String,
     cascades: bool,
-    /// The referring column, and the referenced one if it is named.
+    /// The referring column, and the referenced one if it exists.
     columns: Vec<(String, Option<String>)>,
 }
 
 impl Referrer {
     /// Returns the keys that have an action for an event in `parent`.
     pub fn all(db: &Connection, parent: &str, event: &Event) -> rusqlite::Result<Vec<Referrer>> {
-        let action = match event {
-            Event::Insert => return Ok(Vec::new()),
-            Event::Update(_) => "on_update",
-            Event::Delete | Event::Drop => "on_delete",
-        };
-        let mut query = db.prepare(&format!(
-            r#"SELECT lower(s.name), {action} = 'CASCADE', seq > 0, lower("from"), lower("to")
-               FROM {OBJECTS} s, pragma_foreign_key_list(s.name)
-               WHERE type = 'table' AND lower("table") = ? AND {action} NOT IN ('NO ACTION', 'RESTRICT')
-               ORDER BY 1, id, seq"#
-        ))?;
-        let mut keys: Vec<Referrer> = Vec::new();
-        for row in query.query_map([parent], |row| row.try_into())? {
-            let (child, cascades, continues, from, to) = row?;
-            match keys.last_mut().filter(|_| continues) {
-                Some(key) => key.columns.push((from, to)),
-                None => keys.push(Referrer { child, cascades, columns: vec![(from, to)] }),
+        if *event == Event::Insert {
+            return Ok(Vec::new());
+        }
+        let mut keys = Vec::new();
+        for key in ForeignKey::all(db, "temp")?.into_iter().chain(ForeignKey::all(db, "main")?) {
+            let action = if matches!(event, Event::Update(_)) { key.on_update } else { key.on_delete };
+            if key.parent.eq_ignore_ascii_case(parent) && action != ReferentialAction::Restrict {
+                let (child, cascades) = (key.child.to_ascii_lowercase(), action == ReferentialAction::Cascade);
+                keys.push(Referrer { child, cascades, columns: key.columns });
             }
         }
         keys.retain(|key| *event != Event::Drop || key.child != parent);
+        keys.sort_by(|one, other| one.child.cmp(&other.child));
         Ok(keys)
     }
 
@@ -62,8 +55,9 @@ impl Referrer {
     fn query(&self, db: &Connection, parent: &Definition) -> Option<Query> {
         let [mut child, mut lookup] =
             [Definition::read(db, &self.child)?, parent.clone()].map(|table| Scan::new(table, "t".into(), false));
-        for (n, (from, to)) in self.columns.iter().enumerate() {
-            let (from, to) = (child.table.column(from)?, parent.column(to.as_ref().or(parent.primary_key.get(n))?)?);
+        for (from, to) in &self.columns {
+            let from = child.table.column(&from.to_ascii_lowercase())?;
+            let to = parent.column(&to.as_ref()?.to_ascii_lowercase())?;
             if to.is_generated || (to.affinity == Affinity::Blob && from.affinity == Affinity::Text) {
                 return None;
             }
@@ -125,7 +119,7 @@ fn triggers(db: &Connection, table: &str) -> rusqlite::Result<Vec<String>> {
 /// usual case keeps a time of modification, so the new values may not come from any column.
 fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTreeSet<String>> {
     let (arena, mut updated) = (Bump::new(), BTreeSet::new());
-    let Stmt::CreateTrigger { event: on, commands, .. } = parse_statement(&arena, sql).ok()? else { return None };
+    let Stmt::CreateTrigger { event: on, commands, .. } = parse_statement(&arena, sql).ok()?? else { return None };
     let column = |name: &Name<'_>| Some(table.column(&name_of(name.0))?.name.clone());
     let assigned = match (&on, event) {
         (TriggerEvent::UpdateOf(names), Event::Update(columns))

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use maniac_sqlite_format::{Affinity, Collation, Encoding, Generated, SchemaRow, Table, TableKind};
+use maniac_sqlite_format::{Affinity, Collation, Encoding, Generated, ROWID_NAMES, Table};
 use rusqlite::{Connection, OptionalExtension};
 
-use crate::script::{ROWID_NAMES, with_actions};
+use crate::script::with_actions;
 
 /// The objects of both schemas. `db` is the schema's number in a program.
 pub const OBJECTS: &str = "(SELECT 1 AS db, * FROM temp.sqlite_master UNION ALL SELECT 0, * FROM main.sqlite_master)";
@@ -42,9 +42,7 @@ impl Definition {
     pub fn read(db: &Connection, name: &str) -> Option<Definition> {
         let query = format!("SELECT sql FROM {OBJECTS} WHERE type = 'table' AND rootpage AND lower(name) = ?");
         let (sql, name): (String, _) = (db.query_row(&query, [name], |row| row.get(0)).ok()?, name.to_owned());
-        let (kind, table_name) = ("table".to_owned(), name.clone());
-        let row = SchemaRow { rowid: 1, kind, name: name.clone(), table_name, root: 2, sql: Some(sql.clone()) };
-        let table = Table::from_row(&row, TableKind::Ordinary, Encoding::Utf8).ok()?;
+        let table = Table::from_sql(&name, &sql, Encoding::Utf8).ok()?;
         let columns = Vec::from_iter(table.columns.iter().enumerate().map(|(n, column)| Column {
             name: column.name.to_ascii_lowercase(),
             affinity: column.affinity,

@@ -20,6 +20,7 @@ mod syntax;
 use std::collections::BTreeSet;
 
 use maniac_sqlite_format::tokens;
+use maniac_sqlite_host::syntax::name_of;
 use rusqlite::Connection;
 
 use self::actions::{Event, Referrer};
@@ -29,7 +30,7 @@ use self::lineage::{Lineage, Lineages, Origin};
 use self::resolve::USES_RANDOM;
 use crate::error::Result;
 use crate::link::{Extent, Link, Selection};
-use crate::script::{Action, Statement, name_of};
+use crate::script::{Action, Statement};
 
 const COUNTERS: &str = "sqlite_sequence";
 const USES_COUNTERS: Reason = "it uses sqlite_sequence";
@@ -67,7 +68,7 @@ impl Analysis {
     pub fn step(&mut self, db: &Connection, statement: &Statement) -> Result<()> {
         let last_insert = self.last_insert.take();
         match &statement.action {
-            Action::Other | Action::Index(_) => statement.run(db),
+            Action::Other => statement.run(db),
             Action::Insert(table) | Action::Update(table) | Action::Delete(table) => {
                 self.write(db, statement, table, last_insert)
             }

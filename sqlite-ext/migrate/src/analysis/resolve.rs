@@ -2,15 +2,15 @@
 //!
 //! A condition that is not understood is left out, which only makes a lookup need more rows.
 
-use rusqlite::Connection;
-use sqlite3_parser::ast::{
+use maniac_sqlite_host::syntax::ast::{
     As, Expr, FromClause, FunctionCallOrder, Id, JoinConstraint, JoinOperator, JoinType, Name, OneSelect, Operator,
     ResultColumn, Select, SelectTable, With,
 };
+use maniac_sqlite_host::syntax::name_of;
+use rusqlite::Connection;
 
 use super::catalog::{Column, Definition, Reason, is_random};
 use super::query::{Equality, Nulls, Scan, Term};
-use crate::script::name_of;
 
 pub const COMBINES_ROWS: Reason = "it combines or limits rows";
 pub const UNKNOWN_FORM: Reason = "it reads rows through a view, or in another way that cannot be traced";

@@ -1,16 +1,15 @@
 //! Turns a statement that writes rows into a [`Query`].
 
 use maniac_sqlite_format::tokens;
-use rusqlite::Connection;
-use sqlite3_parser::Bump;
-use sqlite3_parser::ast::{
+use maniac_sqlite_host::syntax::ast::{
     CreateTableBody, Distinctness, Expr, InsertBody, OneSelect, ResolveType, ResultColumn, Select, Stmt,
 };
+use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
+use rusqlite::Connection;
 
 use super::catalog::Reason;
 use super::query::{Query, Scan, Stored, Term};
 use super::resolve::{COMBINES_ROWS, Resolver, UNKNOWN_FORM, USES_RANDOM};
-use crate::script::{name_of, parse_statement};
 
 pub const RESOLVES_CONFLICTS: Reason = "it resolves conflicts with IGNORE, REPLACE or ON CONFLICT";
 pub const INSERTS_CONSTANTS: Reason = "it inserts rows that come from no table";
@@ -19,7 +18,7 @@ pub const INSERTS_CONSTANTS: Reason = "it inserts rows that come from no table";
 pub fn read(db: &Connection, sql: &str) -> Result<Query, Reason> {
     use ResolveType::{Ignore, Replace};
     let (arena, mut resolver, mut query) = (Bump::new(), Resolver::new(db), Query::default());
-    let statement = parse_statement(&arena, sql).map_err(|_| UNKNOWN_FORM)?;
+    let statement = parse_statement(&arena, sql).ok().flatten().ok_or(UNKNOWN_FORM)?;
     if let Stmt::Insert { with, .. } | Stmt::Update { with, .. } | Stmt::Delete { with, .. } = &statement {
         resolver.add_common_tables(with.as_ref())?;
     }

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maniac_sqlite_format::{Generated, Schema, Table, TableKind, Token, quote_identifier, tokens};
+use maniac_sqlite_host::syntax::ast::Stmt;
+use maniac_sqlite_host::syntax::{Bump, parse_statement};
 use maniac_sqlite_host::{ForeignKey, ReferentialAction};
-use rusqlite::{Connection, Result};
+use rusqlite::Connection;
 
+use crate::error::{MergeError, Result};
 use crate::planner::rowid_name;
 use crate::rules::Rules;
 
@@ -86,7 +89,7 @@ impl Model {
 
     fn reference(&self, key: &ForeignKey, is_rule: bool) -> Option<Reference> {
         let (child, parent) = (&self.relation(&key.child)?.table, &self.relation(&key.parent)?.table);
-        let pairs = key.columns.iter().map(|(from, to)| position(child, from).zip(position(parent, to.as_ref()?)));
+        let pairs = key.columns.iter().map(|(from, to)| child.position(from).zip(parent.position(to.as_ref()?)));
         let (from, to) = pairs.collect::<Option<_>>()?;
         let (id, child, parent) = (self.references.len(), child.name.clone(), parent.name.clone());
         Some(Reference { id, child, parent, from, to, on_delete: key.on_delete, on_update: key.on_update, is_rule })
@@ -116,20 +119,19 @@ impl Relation {
         let mut unique_keys = Vec::from_iter(alias.map(|terms| UniqueKey { terms, ..UniqueKey::default() }));
         for term in terms.query_map([&table.name], |row| row.try_into())? {
             let (sql, n, name, collation): (Option<String>, u16, Option<String>, String) = term?;
-            let written = sql.as_deref().and_then(parse_index).unwrap_or_default();
+            let written = sql.as_deref().map(parse_index).transpose()?.unwrap_or_default();
             unique_keys.extend((n == 0).then(|| UniqueKey { filter: written.filter, ..UniqueKey::default() }));
             let term = name.map(|name| quote_identifier(&name)).or(written.terms.into_iter().nth(n.into()));
             let term = format!("({}) COLLATE {}", term.unwrap_or_default(), quote_identifier(&collation));
             unique_keys.last_mut().expect("a key begins with its first term").terms.push(term);
         }
         let columns =
-            |tokens: &[Token<'_>]| Vec::from_iter(tokens.iter().filter_map(|token| position(table, &token.unquoted())));
+            |tokens: &[Token<'_>]| Vec::from_iter(tokens.iter().filter_map(|token| table.position(&token.unquoted())));
         let definition = tokens(&table.sql).unwrap_or_default();
         let expressions = (0..definition.len()).filter(|&n| definition[n].is_any(&["check", "as"]));
-        let mut constrained =
-            Vec::from_iter(expressions.map(|n| columns(list(&definition[n + 1..]).0.first().unwrap_or(&&[][..]))));
+        let mut constrained = Vec::from_iter(expressions.map(|n| columns(parenthesized(&definition[n + 1..]))));
         let identity =
-            Vec::from_iter(rules.identity(&table.name).into_iter().flatten().filter_map(|name| position(table, name)));
+            Vec::from_iter(rules.identity(&table.name).into_iter().flatten().filter_map(|name| table.position(name)));
         for (n, key) in unique_keys.iter_mut().enumerate() {
             let named = |sql: &String| columns(&tokens(sql).unwrap_or_default());
             key.columns = key.terms.iter().flat_map(named).collect();
@@ -171,38 +173,21 @@ impl Relation {
     }
 }
 
-fn position(table: &Table, column: &str) -> Option<usize> {
-    table.columns.iter().position(|known| known.name.eq_ignore_ascii_case(column))
-}
-
-/// Returns the items of the first list in parentheses, and the tokens after it.
-fn list<'l, 't>(tokens: &'l [Token<'t>]) -> (Vec<&'l [Token<'t>]>, &'l [Token<'t>]) {
-    let (mut items, mut depth, mut start) = (Vec::new(), 0, 0);
-    for (n, token) in tokens.iter().enumerate() {
-        if depth == 1 && (token.is_sign(",") || token.is_sign(")")) {
-            items.push(&tokens[start..n]);
-            start = n + 1;
-            if token.is_sign(")") {
-                break;
-            }
-        } else if depth == 0 {
-            start = n + 1;
-        }
+/// Returns the tokens up to the parenthesis that closes the first token, if that opens one.
+fn parenthesized<'l, 't>(tokens: &'l [Token<'t>]) -> &'l [Token<'t>] {
+    let mut depth = 0;
+    let end = tokens.iter().position(|token| {
         depth += i32::from(token.is_sign("(")) - i32::from(token.is_sign(")"));
-    }
-    (items, &tokens[start..])
+        depth <= 0
+    });
+    &tokens[..end.unwrap_or(0)]
 }
 
-fn parse_index(sql: &str) -> Option<UniqueKey> {
-    let text = |tokens: &[Token<'_>]| {
-        let last = tokens.iter().rfind(|token| !token.is_any(&["asc", "desc"]))?;
-        Some(sql[tokens[0].start..last.end()].to_owned())
+fn parse_index(sql: &str) -> Result<UniqueKey> {
+    let arena = Bump::new();
+    let Ok(Some(Stmt::CreateIndex { columns, where_clause, .. })) = parse_statement(&arena, sql) else {
+        return Err(MergeError::UnknownSyntax(sql.to_owned()));
     };
-    let tokens = tokens(sql)?;
-    let (terms, rest) = list(&tokens);
-    Some(UniqueKey {
-        terms: terms.into_iter().map(text).collect::<Option<_>>()?,
-        filter: rest.get(1..).and_then(text),
-        ..UniqueKey::default()
-    })
+    let terms = columns.iter().map(|column| column.expr.to_string()).collect();
+    Ok(UniqueKey { terms, filter: where_clause.map(|filter| filter.to_string()), ..UniqueKey::default() })
 }

@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 
 use maniac_changeset::{Op, Target};
+use maniac_sqlite_host::encoded;
 use rusqlite::Result;
 
 use super::model::Reference;
 use super::resolver::{Replacement, Resolver, Side};
-use super::row::{Row, RowKey, Values, encoded};
+use super::row::{Row, RowKey, Values};
 use super::suspects::Orphan;
 use crate::apply::engine::Rejected;
 use crate::conflict::{Conflict, Kind};

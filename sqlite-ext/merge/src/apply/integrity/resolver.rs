@@ -78,37 +78,24 @@ impl<'m> Resolver<'m> {
             appended.extend(relation.map(|relation| Row::new(relation).overlaid(change.keyed()).key()));
         })?;
         let winner = if policy == Policy::Theirs { Side::Theirs } else { Side::Ours };
-        let (
-            suspects,
-            unplaced,
-            replaced,
-            redirected,
-            discarded,
-            collided,
-            restored,
-            pinned,
-            conflicts,
-            written,
-            visits,
-        ) = Default::default();
         Ok(Resolver {
             model,
             plan,
             merged,
             sides,
             winner,
-            suspects,
-            unplaced,
-            replaced,
-            redirected,
-            discarded,
-            collided,
-            restored,
-            pinned,
-            conflicts,
             appended,
-            written,
-            visits,
+            suspects: Suspects::default(),
+            unplaced: VecDeque::new(),
+            replaced: Vec::new(),
+            redirected: HashSet::new(),
+            discarded: HashSet::new(),
+            collided: HashSet::new(),
+            restored: HashSet::new(),
+            pinned: HashSet::new(),
+            conflicts: Vec::new(),
+            written: BTreeMap::new(),
+            visits: BTreeMap::new(),
         })
     }
 

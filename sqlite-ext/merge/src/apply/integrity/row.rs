@@ -1,8 +1,9 @@
 //! A whole row of a merged table.
 
 use maniac_base::Value;
-use maniac_changeset::{ROWID_COLUMN, Record, push_value};
+use maniac_changeset::{ROWID_COLUMN, Record};
 use maniac_history::JsonObject;
+use maniac_sqlite_host::encoded;
 
 use super::model::Relation;
 
@@ -84,10 +85,4 @@ impl<'m> Row<'m> {
         columns.for_each(|n| object.add(&self.relation.table.columns[n].name, &self.values[n]));
         object.finish()
     }
-}
-
-pub fn encoded(values: &[Value<'_>]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    values.iter().for_each(|value| push_value(&mut bytes, value));
-    bytes
 }

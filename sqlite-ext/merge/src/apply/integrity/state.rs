@@ -111,11 +111,9 @@ impl<'c> State<'c> {
 
     fn collate(&self, collation: &Collation) -> String {
         match collation {
-            Collation::NoCase => "COLLATE NOCASE".into(),
-            Collation::Rtrim => "COLLATE RTRIM".into(),
             // A side's connection lacks the application's collations.
-            Collation::Other(name) if self.tables.is_none() => format!("COLLATE {}", quote_identifier(name)),
-            _ => "COLLATE BINARY".into(),
+            Collation::Other(_) if self.tables.is_some() => "COLLATE BINARY".into(),
+            _ => format!("COLLATE {}", quote_identifier(collation.name())),
         }
     }
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use maniac_changeset::{Change, Op, Target};
+use maniac_sqlite_host::encoded;
 use rusqlite::Result;
 
 use super::model::{Model, Reference, Relation};
-use super::row::{Row, Values, encoded};
+use super::row::{Row, Values};
 use super::state::State;
 use crate::spool::Spool;
 
@@ -70,13 +71,10 @@ impl Suspects {
         if model.references.is_empty() {
             return Ok(());
         }
-        let mut outcome = Ok(());
-        changes.for_each(&mut |header, change| {
-            if let Some(relation) = model.relation(Target::of(&header).table).filter(|_| outcome.is_ok()) {
-                outcome = self.add_change(model, merged, relation, &change);
-            }
-        })?;
-        Ok(outcome?)
+        changes.try_for_each(&mut |header, change| {
+            let Some(relation) = model.relation(Target::of(&header).table) else { return Ok(()) };
+            Ok(self.add_change(model, merged, relation, &change)?)
+        })
     }
 
     fn add_change(

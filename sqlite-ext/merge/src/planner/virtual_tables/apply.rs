@@ -2,14 +2,14 @@
 
 use std::collections::HashMap;
 
-use maniac_changeset::{Item, Op, Reader, Target};
+use maniac_changeset::{Op, Target};
 use maniac_sqlite_format::{ModuleCall, Schema};
 
 use super::content::{Content, virtual_tables};
 use super::replaced::{ShadowRule, rewritten};
 use crate::error::Result;
 use crate::planner::plan::{Index, IndexStep};
-use crate::spool::Spool;
+use crate::spool::{Spool, each};
 
 /// A changeset as it can be applied to a database with virtual tables.
 pub struct Translated {
@@ -90,13 +90,9 @@ pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated> {
 }
 
 fn inserts_into(changeset: &[u8], table: &str) -> Result<bool> {
-    let mut is_table = false;
-    for item in Reader::new(changeset) {
-        match item? {
-            Item::Table(header) => is_table = Target::of(&header).table.eq_ignore_ascii_case(table),
-            Item::Change(change) if is_table && change.op == Op::Insert => return Ok(true),
-            Item::Change(_) => {}
-        }
-    }
-    Ok(false)
+    let mut found = false;
+    each(changeset, |header, change| {
+        found |= change.op == Op::Insert && Target::of(&header).table.eq_ignore_ascii_case(table);
+    })?;
+    Ok(found)
 }

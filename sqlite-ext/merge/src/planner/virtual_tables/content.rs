@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use maniac_sqlite_format::{ModuleCall, Schema, Table, TableKind, quote_identifier};
+use maniac_sqlite_format::{ModuleCall, Schema, Table, TableKind, Token, quote_identifier, tokens};
 
-use super::triggers::{feeds, mentions};
+use super::triggers::feeds;
 use crate::conflict::{Conflict, Policy};
 use crate::rules::{Rule, Rules};
+use crate::trigger::Trigger;
 
 /// The content of a virtual table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,9 +63,8 @@ pub fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> {
 /// Returns the virtual tables whose content can neither be read nor derived from their triggers.
 pub fn unmergeable_tables(schema: &Schema) -> Vec<String> {
     let is_derived = |table: &Table| {
-        let mut triggers = schema.rows.iter().filter(|row| row.kind == "trigger").filter_map(|row| row.sql.as_deref());
         matches!(&table.kind, TableKind::Virtual { module } if module.eq_ignore_ascii_case("fts5"))
-            && triggers.any(|sql| mentions(sql, &table.name))
+            && !Trigger::writers(schema, &table.name).is_empty()
     };
     let tables = virtual_tables(schema).into_values();
     let opaque = tables.filter(|found| found.content == Content::Opaque && !found.storage.is_empty());
@@ -73,10 +73,9 @@ pub fn unmergeable_tables(schema: &Schema) -> Vec<String> {
 
 /// Returns the external-content indexes that no trigger writes to.
 pub fn unmaintained_indexes(schema: &Schema) -> Vec<String> {
-    let triggers = || schema.rows.iter().filter(|row| row.kind == "trigger").filter_map(|row| row.sql.as_deref());
     let external =
         virtual_tables(schema).into_values().filter(|found| matches!(found.content, Content::External { .. }));
-    external.map(|found| found.table.name.clone()).filter(|name| !triggers().any(|sql| mentions(sql, name))).collect()
+    external.map(|found| found.table.name.clone()).filter(|name| Trigger::writers(schema, name).is_empty()).collect()
 }
 
 /// Returns the full-text tables and R-Trees that neither a trigger nor a rule ties to a table. As
@@ -176,11 +175,8 @@ fn documents(table: &Table, columns: Vec<String>, storage: &[Arc<Table>]) -> Opt
 fn rtree(call: &ModuleCall) -> Option<Content> {
     let auxiliary = |text: &str| text.starts_with('+');
     let coordinates = call.arguments.iter().skip(1).filter(|argument| !auxiliary(&argument.text)).count();
-    let name = |text: &str| {
-        let text = text.trim_start_matches('+').trim_start();
-        text.split([' ', '\t', '\n']).next().unwrap_or(text).trim_matches(['"', '`', '[', ']', '\'']).to_owned()
-    };
-    let columns = call.arguments.iter().map(|argument| name(&argument.text)).collect();
+    let name = |text: &str| tokens(text).iter().flatten().find(|token| token.can_be_name()).map(Token::unquoted);
+    let columns = call.arguments.iter().map(|argument| name(&argument.text)).collect::<Option<_>>()?;
     let integers = call.module == "rtree_i32";
     ((2..=10).contains(&coordinates)).then_some(Content::Entries { columns, coordinates, integers })
 }
@@ -208,7 +204,7 @@ impl VirtualTable {
     pub fn has_loose_rowids(&self, schema: &Schema) -> bool {
         let Content::External { table, rowid } = &self.content else { return false };
         schema.table(table).is_some_and(|table| {
-            let is_column = |name: &String| table.columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
+            let is_column = |name: &String| table.position(name).is_some();
             !table.key.is_empty() && table.rowid_alias.is_none() && !rowid.as_ref().is_some_and(is_column)
         })
     }

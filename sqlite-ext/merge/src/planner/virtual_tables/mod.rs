@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use maniac_changeset::{NULL_KEY_PREFIX, Writer};
 use maniac_diff::TableMatch;
-use maniac_sqlite_format::{Affinity, Collation, Column, Generated, KeyPart, Schema, SchemaRow, Table};
+use maniac_sqlite_format::{Affinity, Collation, Column, Generated, KeyPart, ROWID_NAMES, Schema, SchemaRow, Table};
 use maniac_store::Snapshot;
 
 pub use self::apply::{ShadowChanges, Translated, translate};
@@ -33,16 +33,16 @@ pub use self::content::{
 pub use self::replaced::Replacements;
 use self::replaced::ShadowRule;
 pub use self::searches::{SearchInputs, Searches};
-pub use self::triggers::{feeds, mentions};
+pub use self::triggers::feeds;
 use super::columns::MergedTable;
 use super::lineages::{Lineage, Schemas, SideTable};
-use super::plan::Omitted;
-use super::plan::{Index, IndexStep, MergePlan, SchemaObject};
+use super::plan::{Index, IndexStep, MergePlan, Omitted, SchemaObject};
 use super::rowids::has_hidden_rowid;
 use super::scan;
 use super::tables::{Decision, RowsFrom, identity};
 use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
+use crate::trigger::Trigger;
 pub use content::virtual_tables;
 
 const INCOMPLETE: &str = "it does not index exactly the rows of its table (either policy rebuilds it from all rows)";
@@ -169,8 +169,7 @@ impl Merge<'_> {
     fn leave_to_triggers(&mut self, index: &VirtualTable) -> bool {
         let (name, schema) = (&index.table.name, self.schemas.ours.clone());
         let is_changed = |table: &str| self.changed_there.contains(&table.to_ascii_lowercase());
-        let triggers = schema.rows.iter().filter(|row| row.kind == "trigger");
-        let writers = Vec::from_iter(triggers.filter(|row| row.sql.as_deref().is_some_and(|sql| mentions(sql, name))));
+        let writers = Trigger::writers(&schema, name);
         let is_source = |maintained: &str| match &index.content {
             Content::External { table, .. } => table.eq_ignore_ascii_case(maintained),
             Content::Opaque => index.known,
@@ -181,21 +180,17 @@ impl Merge<'_> {
         };
         if self.plan.allows_temp_triggers
             && triggers::maintained_table(&writers, name).is_some_and(|table| is_changed(table) && is_source(table))
-            && writers.iter().all(|trigger| self.schemas.base.rows.iter().any(|row| row.sql == trigger.sql))
+            && writers.iter().all(|(trigger, _)| self.schemas.base.rows.iter().any(|row| row.sql == trigger.sql))
             && !index.shadow("config").is_some_and(|settings| is_changed(&settings.name))
         {
-            self.plan.index_triggers.extend(writers.iter().map(|row| SchemaObject {
-                kind: row.kind.clone(),
-                name: row.name.clone(),
-                sql: row.sql.clone().unwrap_or_default(),
-            }));
+            self.plan.index_triggers.extend(writers.iter().filter_map(|(row, _)| SchemaObject::of(row)));
             self.then(index, IndexStep::Write);
             return true;
         }
         let is_torn = !self.searches.contains(name)
             && !matches!(index.content, Content::External { .. })
             && index.storage.iter().any(|table| self.omitted.unselected.contains(&table.name.to_ascii_lowercase()))
-            && writers.iter().any(|trigger| is_changed(&trigger.table_name));
+            && writers.iter().any(|(trigger, _)| is_changed(&trigger.table_name));
         if is_torn {
             let reason =
                 "its triggers cannot be run alone, so it would not match a part of the changes; take all of them";
@@ -263,12 +258,7 @@ impl Merge<'_> {
             |lineage: &Lineage| lineage.theirs.as_ref().is_some_and(|side| side.table.name.eq_ignore_ascii_case(name));
         let decision = self.lineages.iter().zip(&mut *self.decisions).find(|(lineage, _)| named(lineage));
         if let Some((lineage, decision)) = decision {
-            let theirs = lineage.theirs.as_ref().map(|theirs| MergedTable {
-                from_ours: vec![None; theirs.table.columns.len()],
-                from_theirs: identity(&theirs.table),
-                table: theirs.table.clone(),
-            });
-            (decision.merged, decision.rows) = (theirs, RowsFrom::Theirs);
+            Decision { merged: decision.merged, rows: decision.rows, .. } = Decision::theirs(lineage, RowsFrom::Theirs);
         }
     }
 
@@ -341,10 +331,9 @@ impl Merge<'_> {
                 }
                 // If a trigger writes to the table, assume that its rowids are another table's
                 // keys.
-                let keyed = [&self.schemas.ours, &self.schemas.theirs].into_iter().any(|schema| {
-                    let mut triggers = schema.rows.iter().filter(|row| row.kind == "trigger");
-                    triggers.any(|row| row.sql.as_deref().is_some_and(|sql| mentions(sql, name)))
-                });
+                let keyed = [&self.schemas.ours, &self.schemas.theirs]
+                    .into_iter()
+                    .any(|schema| !Trigger::writers(schema, name).is_empty());
                 replaced.documents.insert(n);
                 replaced.keyed.extend(keyed.then_some(n));
                 self.then(ours, IndexStep::Write);
@@ -483,7 +472,7 @@ impl Merge<'_> {
         let (Some(table), Some(sizes)) = (schema.table(table), index.shadow("docsize")) else { return Ok(true) };
         let alias = table.rowid_alias.map(|column| table.columns[column].name.as_str());
         let by_rowid = rowid.as_deref().is_none_or(|name| {
-            let names = alias.into_iter().chain(["rowid", "_rowid_", "oid"]);
+            let names = alias.into_iter().chain(ROWID_NAMES);
             names.into_iter().any(|known| known.eq_ignore_ascii_case(name))
         });
         if !table.is_tracked() || table.without_rowid || !by_rowid {

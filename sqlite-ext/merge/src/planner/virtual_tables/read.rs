@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, HashSet};
 
 use maniac_base::Value;
-use maniac_changeset::{Op, ROWID_COLUMN, Record, TableHeader, Writer, push_value};
+use maniac_changeset::{Op, Record, TableHeader, Writer, push_value};
 use maniac_history::{HistoryError, each_row};
-use maniac_sqlite_format::{KeyForm, Table};
+use maniac_sqlite_format::Table;
 use maniac_store::Snapshot;
 
 use super::content::{Content, VirtualTable};
@@ -20,19 +20,11 @@ pub fn rowids(snapshot: &Snapshot, table: &Table) -> Result<Vec<i64>, HistoryErr
     Ok(found)
 }
 
-/// Writes all rows of `table` as inserts into the table `name`.
+/// Writes the rows of a content table, whose first column is its key, as inserts into `name`.
 pub fn inserts(snapshot: &Snapshot, table: &Table, name: &str, out: &mut Writer) -> Result<(), HistoryError> {
-    debug_assert!(name != ROWID_COLUMN);
-    let by_rowid = table.key_form() == KeyForm::Rowid;
-    let mut key: Vec<u8> = by_rowid.then_some(1).into_iter().collect();
-    key.extend(table.changeset_columns().map(|(column, _)| table.key_position(column)));
+    let key = Vec::from_iter(table.changeset_columns().map(|(column, _)| table.key_position(column)));
     out.table(&TableHeader { name, key: &key });
-    each_row(snapshot, table, &mut |rowid, mut values| {
-        if by_rowid {
-            values.insert(0, Value::Integer(rowid));
-        }
-        out.insert(&values);
-    })
+    each_row(snapshot, table, &mut |_, values| out.insert(&values))
 }
 
 /// Reads the entries of an R-Tree.

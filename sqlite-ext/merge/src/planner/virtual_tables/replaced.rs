@@ -20,9 +20,9 @@ pub enum ShadowRule {
 #[derive(Default)]
 pub struct Replacements {
     pub(super) rules: HashMap<String, ShadowRule>,
-    pub(super) base_to_theirs: Vec<u8>,
-    pub(super) base_to_ours: Vec<u8>,
-    pub(super) whole: Vec<u8>,
+    pub base_to_theirs: Vec<u8>,
+    pub base_to_ours: Vec<u8>,
+    pub whole: Vec<u8>,
     /// The indexes of the lineages of full-text tables that are merged by document.
     pub(super) documents: HashSet<usize>,
     /// The subset of `documents` whose rowids are another table's keys.
@@ -34,19 +34,8 @@ impl Replacements {
         self.documents.contains(&lineage)
     }
 
-    pub fn base_to_theirs(&self, changeset: Spool) -> Result<Spool> {
-        self.rewritten(changeset, &self.base_to_theirs)
-    }
-
-    pub fn base_to_ours(&self, changeset: Spool) -> Result<Spool> {
-        self.rewritten(changeset, &self.base_to_ours)
-    }
-
-    pub fn whole(&self, changeset: Spool) -> Result<Spool> {
-        self.rewritten(changeset, &self.whole)
-    }
-
-    fn rewritten(&self, changeset: Spool, added: &[u8]) -> Result<Spool> {
+    /// Applies the rules to a changeset, and appends the changes that replace those that they drop.
+    pub fn rewritten(&self, changeset: Spool, added: &[u8]) -> Result<Spool> {
         let mut out = rewritten(changeset, &self.rules)?;
         out.extend(added)?;
         Ok(out)

@@ -4,14 +4,13 @@
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
-use maniac_sqlite_format::{ModuleCall, Schema, SchemaRow, Table, has_keyword};
+use maniac_sqlite_format::{ModuleCall, Schema, Table, has_keyword};
 use maniac_sqlite_host::is_refusal;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Draft, Snapshot};
 use rusqlite::Connection;
 
 use super::content::{Content, VirtualTable, virtual_tables};
-use super::triggers::mentions;
 use crate::conflict::Conflict;
 use crate::error::Result;
 use crate::planner::lineages::{Lineage, Schemas};
@@ -23,6 +22,7 @@ use crate::search::index::{Link, ROWID, SearchIndex, Storage, Version};
 use crate::search::reader::{Reader, shadow_table};
 use crate::search::triggers::{Insert, canonical, inserts};
 use crate::spool::Spool;
+use crate::trigger::Trigger;
 
 /// Before this version, SQLite disables TEMP triggers together with the others.
 const TEMP_TRIGGERS_SINCE: i32 = 3_035_000;
@@ -62,11 +62,6 @@ struct Definition<'d> {
 fn tables(lineage: &Lineage) -> [Option<&Table>; 3] {
     let [ours, theirs] = [&lineage.ours, &lineage.theirs].map(|side| side.as_ref().map(|side| &*side.table));
     [lineage.base.as_deref(), ours, theirs]
-}
-
-fn writers<'s>(schema: &'s Schema, index: &str) -> Vec<(&'s SchemaRow, &'s str)> {
-    let triggers = schema.rows.iter().filter(|row| row.kind == "trigger");
-    triggers.filter_map(|row| Some((&**row, row.sql.as_deref().filter(|sql| mentions(sql, index))?))).collect()
 }
 
 /// Returns the columns and the storage of a full-text index whose documents can be listed.
@@ -118,8 +113,9 @@ impl SearchInputs<'_> {
             let Some((columns, storage)) = layout(index) else { continue };
             let is_same = |other: &VirtualTable| other.content == index.content && layout(other) == layout(index);
             let versions = [0, 1, 2].map(|n| Some(&connections[n]).filter(|_| indexes[n].is_some_and(is_same)));
-            let triggers =
-                schemas.map(|schema| HashSet::<&str>::from_iter(writers(schema, &name).iter().map(|(_, sql)| *sql)));
+            let triggers = schemas.map(|schema| {
+                HashSet::<_>::from_iter(Trigger::writers(schema, &name).into_iter().map(|(row, _)| &row.sql))
+            });
             let side = if decision.make || triggers[0] == triggers[1] && versions[2].is_some() { 2 } else { 1 };
             let Some(db) = versions[side] else { continue };
             let definition = Definition { index, columns, storage, side, schema: schemas[side], db, versions };
@@ -204,9 +200,9 @@ impl Definition<'_> {
     /// Returns the statements of all triggers that insert documents, those for new rows first.
     fn inserts(&self) -> Vec<(&Table, Insert)> {
         let mut found = Vec::new();
-        for (trigger, sql) in writers(self.schema, self.name()) {
-            let Some(table) = self.schema.table(&trigger.table_name) else { continue };
-            found.extend(inserts(sql, self.name(), &self.columns).into_iter().map(|insert| (&**table, insert)));
+        for (row, trigger) in Trigger::writers(self.schema, self.name()) {
+            let Some(table) = self.schema.table(&row.table_name) else { continue };
+            found.extend(inserts(&trigger, self.name(), &self.columns).into_iter().map(|insert| (&**table, insert)));
         }
         found.sort_by_key(|(_, insert)| !insert.is_on_insert);
         found
@@ -222,7 +218,8 @@ impl Definition<'_> {
         let keys = unique_columns(self.db, &table.name)?;
         let columns = (0..self.columns.len()).map(Some).filter(|_| insert.value(ROWID).is_none());
         let copies = [None].into_iter().chain(columns).filter_map(|column| {
-            let key = key_name(table, &insert.copied_column(column.map_or(ROWID, |n| &self.columns[n]))?);
+            let value = insert.value(column.map_or(ROWID, |n| &self.columns[n]))?;
+            let key = key_name(table, value.copied_column.as_ref()?);
             Some((keys.iter().position(|unique| *unique == key)?, column, key))
         });
         let link =
@@ -235,11 +232,12 @@ impl Definition<'_> {
     fn link_of_words(&self) -> Result<Option<Link>> {
         let inserts = self.inserts();
         let Some((table, first)) = inserts.first() else { return Ok(None) };
-        let is_exact =
-            writers(self.schema, self.name()).iter().all(|(row, _)| row.table_name.eq_ignore_ascii_case(&table.name))
-                && inserts.iter().any(|(_, insert)| !insert.is_on_insert)
-                && inserts.iter().all(|(_, insert)| insert.has_values_of(first, &self.columns))
-                && !self.columns.iter().any(|column| has_keyword(&first.formula(column), "from"));
+        let is_exact = Trigger::writers(self.schema, self.name())
+            .iter()
+            .all(|(row, _)| row.table_name.eq_ignore_ascii_case(&table.name))
+            && inserts.iter().any(|(_, insert)| !insert.is_on_insert)
+            && inserts.iter().all(|(_, insert)| insert.has_values_of(first, &self.columns))
+            && !self.columns.iter().any(|column| has_keyword(&first.formula(column), "from"));
         Ok(self.link(table, first)?.filter(|link| is_exact && link.column.is_none()))
     }
 
@@ -288,9 +286,9 @@ impl Definition<'_> {
     fn by_kind(&self, links: &[(Link, &Insert)], column: usize) -> Option<Vec<Link>> {
         let mut seen = HashSet::new();
         let links = links.iter().map(|(link, insert)| {
-            let kind =
-                insert.literal(&self.columns[column]).filter(|kind| link.column.is_some() && seen.insert(*kind))?;
-            Some(Link { kind: Some((column, kind.to_owned())), ..link.clone() })
+            let kind = &insert.value(&self.columns[column]).filter(|value| value.is_literal)?.sql;
+            (link.column.is_some() && seen.insert(kind))
+                .then(|| Link { kind: Some((column, kind.clone())), ..link.clone() })
         });
         links.collect()
     }
@@ -313,7 +311,9 @@ impl Searches {
 
     /// Adds the indexes to a plan whose rows have been renumbered.
     pub fn add_to(mut self, plan: &mut MergePlan) {
-        self.indexes.retain(|index| !plan.index_triggers.iter().any(|trigger| mentions(&trigger.sql, &index.name)));
+        self.indexes.retain(|index| {
+            !plan.index_triggers.iter().any(|trigger| Trigger::read(&trigger.sql).writes_to(&index.name))
+        });
         plan.indexes.retain(|index| index.step != IndexStep::Rebuild || !self.contains(&index.table));
         for index in self.indexes.iter_mut().filter(|index| index.link.key == ROWID) {
             let Some(ours) = &index.versions[1] else { continue };

@@ -1,0 +1,324 @@
+//! Reads what a trigger writes. Counters and indexes that triggers maintain are derived from that.
+//!
+//! All names are in lower case. Expressions are SQL text, because SQLite evaluates them.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::fmt;
+use std::rc::Rc;
+
+use maniac_changeset::Op;
+use maniac_sqlite_format::{Schema, SchemaRow, Token, has_keyword, tokens};
+use maniac_sqlite_host::syntax::ast::fmt::ToTokens;
+use maniac_sqlite_host::syntax::ast::{
+    Expr, Id, Literal, Name, OneSelect, Operator, ResolveType, ResultColumn, Select, Set, Stmt, TriggerCmd,
+    TriggerEvent, UpsertDo,
+};
+use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
+
+const MAX_CACHED: usize = 4096;
+
+/// Bounds the depth of a syntax tree, which is printed recursively. The schema may be untrusted.
+const MAX_DEPTH: usize = 10_000;
+
+thread_local! {
+    /// The triggers by their SQL. One merge asks for each of them many times.
+    static TRIGGERS: RefCell<HashMap<String, Rc<Trigger>>> = RefCell::default();
+}
+
+#[derive(Default)]
+pub struct Trigger {
+    /// The operation that fires the trigger. It is `None` if the trigger cannot be parsed, and
+    /// `writes` then has an entry without details for every name in its text.
+    pub event: Option<Op>,
+    pub when: Option<String>,
+    pub writes: Vec<Write>,
+    /// True if it has no query, no RAISE and no conflict clause.
+    pub is_plain: bool,
+}
+
+/// An INSERT, UPDATE or DELETE in a trigger.
+#[derive(Default)]
+pub struct Write {
+    pub table: String,
+    pub sql: String,
+    /// The VALUES or the SELECT of an INSERT.
+    pub query: String,
+    /// True for an INSERT OR REPLACE.
+    pub replaces: bool,
+    /// Present if the query is a single list of expressions.
+    pub row: Option<InsertedRow>,
+    /// Each column that an UPDATE or an upsert sets, with its value.
+    pub assignments: Vec<(String, String)>,
+    /// The columns `a` for which an UPDATE without FROM requires `a = new.a` or `a = old.a`.
+    pub matched_columns: Vec<String>,
+}
+
+#[derive(Clone)]
+pub struct InsertedRow {
+    /// The columns, if the statement lists them.
+    pub columns: Option<Vec<String>>,
+    pub values: Vec<InsertedValue>,
+    /// The clauses of a SELECT after its expressions.
+    pub clauses: String,
+}
+
+#[derive(Clone)]
+pub struct InsertedValue {
+    pub sql: String,
+    /// The column `a`, if the value is `new.a`.
+    pub copied_column: Option<String>,
+    /// True for a string or a number.
+    pub is_literal: bool,
+}
+
+impl Trigger {
+    /// Returns the triggers of a schema, each with its row.
+    pub fn all(schema: &Schema) -> impl Iterator<Item = (&SchemaRow, Rc<Trigger>)> {
+        let rows = schema.rows.iter().filter(|row| row.kind == "trigger");
+        rows.filter_map(|row| Some((&**row, Trigger::read(row.sql.as_ref()?))))
+    }
+
+    /// Returns the triggers of a schema that may write to a table.
+    pub fn writers<'s>(schema: &'s Schema, table: &str) -> Vec<(&'s SchemaRow, Rc<Trigger>)> {
+        Trigger::all(schema).filter(|(_, trigger)| trigger.writes_to(table)).collect()
+    }
+
+    pub fn read(sql: &str) -> Rc<Trigger> {
+        TRIGGERS.with_borrow_mut(|cache| {
+            if let Some(known) = cache.get(sql) {
+                return known.clone();
+            } else if cache.len() == MAX_CACHED {
+                cache.clear();
+            }
+            let trigger = Trigger::parse(sql).unwrap_or_else(|| Trigger::unknown(sql));
+            cache.entry(sql.to_owned()).or_insert(Rc::new(trigger)).clone()
+        })
+    }
+
+    pub fn writes_to(&self, table: &str) -> bool {
+        self.writes.iter().any(|write| write.table.eq_ignore_ascii_case(table))
+    }
+
+    fn unknown(sql: &str) -> Trigger {
+        let names = tokens(sql).into_iter().flatten().filter(|token| token.can_be_name());
+        let writes = names.map(|name| Write { table: name_of(name.text), ..Write::default() });
+        Trigger { writes: writes.collect(), ..Trigger::default() }
+    }
+
+    fn parse(sql: &str) -> Option<Trigger> {
+        let (arena, words) = (Bump::new(), tokens(sql)?);
+        if may_be_too_deep(&words) {
+            return None;
+        }
+        let statement = parse_statement(&arena, sql).ok()??;
+        let Stmt::CreateTrigger { event, when_clause, commands, .. } = &statement else { return None };
+        let printer = Printer::new(sql, &statement)?;
+        let is_plain = |command: &TriggerCmd<'_>| match command {
+            TriggerCmd::Update { or_conflict, from, .. } => or_conflict.is_none() && from.is_none(),
+            TriggerCmd::Insert { or_conflict, .. } => or_conflict.is_none(),
+            TriggerCmd::Delete { .. } => true,
+            TriggerCmd::Select(_) => false,
+        };
+        Some(Trigger {
+            event: Some(match event {
+                TriggerEvent::Insert => Op::Insert,
+                TriggerEvent::Update | TriggerEvent::UpdateOf(_) => Op::Update,
+                TriggerEvent::Delete => Op::Delete,
+            }),
+            when: when_clause.as_ref().map(|when| printer.text(when)),
+            writes: commands.iter().filter_map(|command| Write::read(command, printer)).collect(),
+            is_plain: commands.iter().all(is_plain) && !words.iter().any(|word| word.is_any(&["select", "raise"])),
+        })
+    }
+}
+
+impl Write {
+    fn read(command: &TriggerCmd<'_>, printer: Printer) -> Option<Write> {
+        use TriggerCmd::{Delete, Insert, Update};
+        let (Insert { tbl_name, .. } | Update { tbl_name, .. } | Delete { tbl_name, .. }) = command else {
+            return None;
+        };
+        let mut write = Write { table: name_of(tbl_name.name.0), sql: printer.text(command), ..Write::default() };
+        if let Update { sets, from, where_clause, .. } = command {
+            write.add_assignments(sets, printer);
+            where_clause.iter().filter(|_| from.is_none()).for_each(|condition| write.add_condition(condition));
+        } else if let Insert { or_conflict, col_names, select, upsert, .. } = command {
+            write.query = printer.text(select);
+            write.replaces = matches!(or_conflict, Some(ResolveType::Replace));
+            let columns = col_names.as_ref().map(|names| names.iter().map(|name| name_of(name.0)).collect());
+            write.row = InsertedRow::read(columns, select, printer);
+            for upsert in std::iter::successors(*upsert, |upsert| upsert.next) {
+                if let UpsertDo::Set { sets, .. } = &upsert.do_clause {
+                    write.add_assignments(sets, printer);
+                }
+            }
+        }
+        Some(write)
+    }
+
+    fn add_assignments(&mut self, sets: &[Set<'_>], printer: Printer) {
+        for Set { col_names, expr } in sets {
+            self.assignments.extend(col_names.iter().map(|name| (name_of(name.0), printer.text(expr))));
+        }
+    }
+
+    fn add_condition(&mut self, condition: &Expr<'_>) {
+        match condition {
+            Expr::Parenthesized(inner) if inner.len() == 1 => self.add_condition(&inner[0]),
+            Expr::Binary(left, Operator::And, right) => {
+                self.add_condition(left);
+                self.add_condition(right);
+            }
+            Expr::Binary(left, Operator::Equals | Operator::Is, right) => {
+                for (own, row) in [(left, right), (right, left)] {
+                    let (own, row) = (column_of(own, &["", &self.table]), column_of(row, &["new", "old"]));
+                    self.matched_columns.extend(own.filter(|own| Some(own) == row.as_ref()));
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl InsertedRow {
+    fn read(columns: Option<Vec<String>>, select: &Select<'_>, printer: Printer) -> Option<InsertedRow> {
+        let value = |value: &Expr<'_>| InsertedValue {
+            sql: printer.text(value),
+            copied_column: column_of(value, &["new"]),
+            is_literal: matches!(value, Expr::Literal(Literal::String(_) | Literal::Numeric(_))),
+        };
+        let (values, clauses) = match &select.body.select {
+            _ if select.with.is_some() => return None,
+            OneSelect::Values(rows) if rows.len() > 1 || select.body.compounds.is_some() => return None,
+            OneSelect::Values(rows) => (rows.first()?.iter().map(value).collect(), String::new()),
+            OneSelect::Select { columns: results, .. } => {
+                let values = results.iter().map(|result| match result {
+                    ResultColumn::Expr(expression, _) => Some(value(expression)),
+                    _ => None,
+                });
+                let list = Vec::from_iter(results.iter().map(|result| printer.text(result))).join(", ");
+                let clauses = printer.text(select).split_once(&format!(" {list}"))?.1.trim_start().to_owned();
+                (values.collect::<Option<_>>()?, clauses)
+            }
+        };
+        Some(InsertedRow { columns, values, clauses })
+    }
+}
+
+/// Counts each token as a level of the syntax tree, except those in earlier items of a list.
+fn may_be_too_deep(words: &[Token<'_>]) -> bool {
+    let (mut depth, mut lists) = (0_usize, Vec::new());
+    words.iter().any(|word| {
+        depth += 1;
+        match word.text {
+            "(" => lists.push((depth, depth)),
+            "," if let Some((start, deepest)) = lists.last_mut() => (*deepest, depth) = (depth.max(*deepest), *start),
+            ")" => depth = lists.pop().map_or(depth, |(_, deepest)| depth.max(deepest)),
+            "," | ";" => depth = 0,
+            _ => {}
+        }
+        depth > MAX_DEPTH
+    })
+}
+
+/// Returns the column that an expression consists of, if it has one of these qualifiers. The empty
+/// one stands for none.
+fn column_of(value: &Expr<'_>, qualifiers: &[&str]) -> Option<String> {
+    let (qualifier, name) = match value {
+        Expr::Id(Id(name)) | Expr::Name(Name(name)) => ("", name),
+        Expr::Qualified(qualifier, Name(name)) => (qualifier.0, name),
+        _ => return None,
+    };
+    qualifiers.contains(&&*name_of(qualifier)).then(|| name_of(name))
+}
+
+/// Turns the nodes of one statement back into SQL. sqlite3-parser 0.17 prints `LIMIT a, b` as
+/// `LIMIT a OFFSET b`, which has another meaning, so the comma is restored.
+#[derive(Clone, Copy)]
+struct Printer {
+    restores_commas: bool,
+}
+
+impl Printer {
+    /// Returns `None` if the statement has both forms.
+    fn new(sql: &str, statement: &Stmt<'_>) -> Option<Printer> {
+        let offsets = |sql: &str| tokens(sql).iter().flatten().filter(|token| token.is("offset")).count();
+        let restores_commas = offsets(&Printer { restores_commas: false }.text(statement)) > offsets(sql);
+        (!restores_commas || !has_keyword(sql, "offset")).then_some(Printer { restores_commas })
+    }
+
+    fn text(self, node: &impl ToTokens) -> String {
+        let mut text = fmt::from_fn(|formatter| node.to_fmt(formatter)).to_string();
+        if self.restores_commas {
+            for token in tokens(&text.clone()).iter().flatten().rev().filter(|token| token.is("offset")) {
+                text.replace_range(token.start..token.end(), ",");
+            }
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn trigger(body: &str) -> Rc<Trigger> {
+        Trigger::read(&format!("CREATE TRIGGER g AFTER UPDATE OF begin ON t BEGIN {body}; END"))
+    }
+
+    #[test]
+    fn only_the_targets_of_statements_are_written() {
+        for (body, tables, is_plain) in [
+            ("INSERT INTO \"Docs\"(rowid) VALUES (old.id)", &["docs"][..], true),
+            ("DELETE FROM [my docs]; UPDATE u SET a = 'from docs' /* into v */", &["my docs", "u"], true),
+            ("UPDATE OR IGNORE docs SET a = 1", &["docs"], false),
+            ("REPLACE INTO docs VALUES (1)", &["docs"], false),
+            ("UPDATE u SET a = b FROM docs", &["u"], false),
+            ("SELECT RAISE(IGNORE) FROM docs", &[], false),
+        ] {
+            let trigger = trigger(body);
+            assert_eq!(Vec::from_iter(trigger.writes.iter().map(|write| &*write.table)), tables, "{body}");
+            assert_eq!((trigger.event, trigger.is_plain), (Some(Op::Update), is_plain), "{body}");
+        }
+    }
+
+    #[test]
+    fn a_trigger_that_cannot_be_parsed_may_write_to_each_name() {
+        for body in ["MERGE INTO docs", "INSERT INTO docs VALUES ((SELECT 1 LIMIT 1, 2), (SELECT 1 LIMIT 1 OFFSET 2))"]
+        {
+            let trigger = trigger(body);
+            assert!(trigger.event.is_none() && !trigger.is_plain && trigger.writes_to("docs"), "{body}");
+        }
+    }
+
+    #[test]
+    fn inserted_rows_are_split_into_values_and_clauses() {
+        for (query, expected) in [
+            ("VALUES (new.id, new.a || ',')", Some("new.id; new.a || ','; ")),
+            ("SELECT DISTINCT new.id AS n, b FROM u WHERE c", Some("new.id; b; FROM u WHERE c")),
+            ("SELECT a FROM u LIMIT 3, 1", Some("a; FROM u LIMIT 3 , 1")),
+            ("SELECT a FROM u LIMIT 1 OFFSET 3", Some("a; FROM u LIMIT 1 OFFSET 3")),
+            ("VALUES (1), (2)", None),
+            ("SELECT * FROM u", None),
+        ] {
+            let found = trigger(&format!("INSERT INTO docs {query}")).writes[0].row.clone();
+            let found =
+                found.map(|row| String::from_iter(row.values.into_iter().map(|value| value.sql + "; ")) + &row.clauses);
+            assert_eq!(found.as_deref(), expected, "{query}");
+        }
+    }
+
+    #[test]
+    fn only_required_equalities_match_a_column() {
+        for (condition, expected) in [
+            ("id = NEW.id", "id"),
+            ("(old.a == t.a) AND \"b\" IS new.b", "a b"),
+            ("a = new.a AND b = new.b OR c", ""),
+            ("id = new.parent", ""),
+        ] {
+            let trigger = trigger(&format!("UPDATE t SET n = n + 1 WHERE {condition}"));
+            assert_eq!(trigger.writes[0].matched_columns.join(" "), expected, "{condition}");
+        }
+    }
+}
