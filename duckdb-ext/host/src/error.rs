@@ -31,6 +31,33 @@ pub fn is_out_of_memory(message: &str) -> bool {
     message.starts_with("Out of Memory Error") || message.strip_prefix("Failed to append: ").is_some_and(of_appender)
 }
 
+/// Returns an error's message for a client. It omits DuckDB's quotation of the statement, which may
+/// contain a secret, and the class that DuckDB gives to the failures of our own functions.
+pub fn without_statement(error: &Error) -> String {
+    let Error::Database { message, .. } = error else { return error.to_string() };
+    let message = message.split("\nLINE ").next().unwrap_or_default();
+    message.trim().trim_start_matches("Invalid Input Error: ").into()
+}
+
+/// Returns the first paragraph of DuckDB's message on one line, without the class.
+pub fn without_class(error: &Error) -> String {
+    let Error::Database { message, .. } = error else { return error.to_string() };
+    detail(message).lines().take_while(|line| !line.trim().is_empty()).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the database and the schema that DuckLake has put in place of `<{METADATA_CATALOG}>`,
+/// from the error that quotes this text as an invalid time.
+pub fn quoted_catalog(error: &Error) -> Option<(String, String)> {
+    let quoted = error.to_string().split_once("\"<\"")?.1.replace("\"\"", "\0");
+    let mut parts = quoted.split('"').map(|part| part.replace('\0', "\""));
+    let [database, dot, schema, end] = [parts.next()?, parts.next()?, parts.next()?, parts.next()?];
+    (dot == "." && end == ">").then_some((database, schema))
+}
+
+fn detail(message: &str) -> &str {
+    message.split_once("Error: ").map_or(message, |(_, detail)| detail)
+}
+
 fn class(message: &str) -> ErrorClass {
     match message.split_once(" Error").map_or("", |(class, _)| class) {
         "INTERRUPT" => ErrorClass::Interrupt,
@@ -54,8 +81,7 @@ const LOST_COMMITS: [&str; 5] = [
 
 fn cause(message: &str) -> Option<DatabaseCause> {
     let has = |phrase| message.contains(phrase);
-    let detail = message.split_once("Error: ").map_or(message, |(_, detail)| detail);
-    let column = detail.strip_prefix("Referenced column \"").and_then(|rest| rest.split_once("\" not found"));
+    let column = detail(message).strip_prefix("Referenced column \"").and_then(|rest| rest.split_once("\" not found"));
     // The first three messages quote arbitrary text: a statement, an earlier error, and a key.
     Some(if let Some((column, _)) = column {
         DatabaseCause::MissingColumn(column.to_string())

@@ -1,6 +1,6 @@
 //! Finds the tables of a lake's catalog. See docs/design/102-catalog-location-and-schema-pins.md.
 
-use maniac_host::Session;
+use maniac_host::{Session, quoted_catalog};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, literal, sql};
 
@@ -25,7 +25,7 @@ impl CatalogLocation {
         let settings = sql!("FROM ducklake_settings({})", literal(lake));
         // No function reports the location, but DuckLake puts it into the message for this time.
         let probe = sql!("FROM {}.main.t AT (TIMESTAMP => {})", ident(lake), literal("<{METADATA_CATALOG}>"));
-        let named = session.bind(&probe).err().and_then(|error| parse_names(&error.to_string()));
+        let named = session.bind(&probe).err().and_then(|error| quoted_catalog(&error));
         let is_named = named.is_some();
         let row = session.query(&sql!("SELECT catalog_type, data_path {settings}"))?.concat();
         let is_postgres = row[0].as_deref() == Some("postgres");
@@ -62,23 +62,5 @@ impl CatalogLocation {
     /// Returns the qualified name of one of the catalog's tables.
     pub fn table(&self, name: &'static str) -> Sql {
         sql!("{}.{name}", self.prefix())
-    }
-}
-
-/// Returns the two identifiers of `"<"database"."schema">"`.
-fn parse_names(message: &str) -> Option<(String, String)> {
-    let quoted = message.split_once("\"<\"")?.1.replace("\"\"", "\0");
-    let mut parts = quoted.split('"').map(|part| part.replace('\0', "\""));
-    let [database, dot, schema, end] = [parts.next()?, parts.next()?, parts.next()?, parts.next()?];
-    (dot == "." && end == ">").then_some((database, schema))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn quoted_names_are_parsed() {
-        let parse = super::parse_names;
-        assert_eq!(parse(r#"format: "<"a.b"."c ""d""">", expected"#), Some(("a.b".into(), "c \"d\"".into())));
-        assert_eq!(parse(r#"format: "<{METADATA_CATALOG}>", expected"#), None);
     }
 }

@@ -1,12 +1,10 @@
 //! `_maniac_command_socket`, through which the `maniac` command controls a DuckDB of its own.
 //!
-//! A connection carries one request, which is a line of JSON. The reply is any number of chunks,
-//! each after a line with its length, and then a line with `result` or `error`. Closing the
-//! connection cancels the request. The sockets last as long as the process. See
+//! `maniac_route::protocol` defines the messages. The sockets last as long as the process. See
 //! docs/design/114-served-mirrors.md.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::net::Shutdown;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -17,11 +15,12 @@ use maniac_base::Kind;
 use maniac_disk::os::{LocalListener, LocalStream};
 use maniac_disk::threads;
 use maniac_host::sessions::Lease;
-use maniac_host::{Activity, Field, Function, Parameter, Session, busy, is_out_of_memory};
+use maniac_host::{Activity, Field, Function, Parameter, Session, busy, is_out_of_memory, without_statement};
 use maniac_mirror::Mirror;
-use maniac_model::error::{Error, Result};
+use maniac_model::error::{DatabaseCause, Error, ErrorClass, Result};
 use maniac_model::sql::{Sql, ident, sql};
 use maniac_monitor::Observer;
+use maniac_route::protocol::{Command, CommandOutcome, Format, Reply, receive, send};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -59,7 +58,7 @@ struct Server {
     instance: Weak<Instance>,
     observer: InstanceObserver,
     /// The description that the parent process has left for other commands.
-    label: Mutex<Value>,
+    label: Mutex<String>,
     queries: AtomicUsize,
 }
 
@@ -79,31 +78,29 @@ impl Server {
 
     fn respond(self: &Arc<Self>, stream: &LocalStream) -> io::Result<()> {
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
-        let (mut line, mut out) = (String::new(), stream);
-        BufReader::new(stream).read_line(&mut line)?;
-        let request = serde_json::from_str(&line)?;
-        let outcome = threads::catch(|| self.answer(&request, stream));
-        let last = match outcome.unwrap_or_else(|panic| Err(Error::with_kind(Kind::Internal, panic))) {
-            Ok(result) => json!({"result": result}),
-            Err(error) => json!({"error": error.kind().label(without_statement(&error))}),
+        let command = receive(stream)?;
+        let outcome = threads::catch(|| self.answer(command, stream));
+        let outcome: CommandOutcome = match outcome.unwrap_or_else(|panic| Err(Error::with_kind(Kind::Internal, panic)))
+        {
+            Ok(result) => Ok(result.to_string()),
+            Err(error) => Err((error.kind().codes().name.into(), without_statement(&error))),
         };
-        out.write_all(format!("{last}\n").as_bytes()).and(stream.shutdown(Shutdown::Both))
+        send(stream, &Reply::Done(outcome)).and(stream.shutdown(Shutdown::Both))
     }
 
-    fn answer(self: &Arc<Self>, request: &Value, stream: &LocalStream) -> Result<Value> {
-        let text = |name: &str| request[name].as_str().unwrap_or_default();
+    fn answer(self: &Arc<Self>, command: Command, stream: &LocalStream) -> Result<Value> {
         let (_busy, instance) =
             busy().zip(self.instance.upgrade()).ok_or_else(|| Error::source("DuckDB is exiting"))?;
-        Ok(match text("action") {
-            "listen" => match self.clone().listen(text("socket")) {
+        Ok(match command {
+            Command::Listen(socket) => match self.clone().listen(&socket) {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => false.into(),
                 outcome => outcome.map(|()| true).map_err(Error::source)?.into(),
             },
-            "set_label" => std::mem::replace(&mut self.label.lock(), request["label"].clone()),
-            "label" => self.label.lock().clone(),
-            "status" => {
-                if instance.tenant_set(text("mirror")).is_none() {
-                    instance.mirror(text("mirror"))?;
+            Command::SetLabel(label) => std::mem::replace(&mut *self.label.lock(), label).into(),
+            Command::Label => self.label.lock().clone().into(),
+            Command::Status(mirror) => {
+                if instance.tenant_set(&mirror).is_none() {
+                    instance.mirror(&mirror)?;
                 }
                 let mirrors = self.observer.mirrors();
                 let lacks_memory = mirrors
@@ -111,29 +108,28 @@ impl Server {
                     .any(|row| row["state"] == "Error" && row["last_error"].as_str().is_some_and(is_out_of_memory));
                 json!({"mirrors": mirrors, "lacks_memory": lacks_memory, "tiers": self.observer.tiers()})
             }
-            "storage" => self.observer.storage().into(),
-            "execute" => {
+            Command::Storage => self.observer.storage().into(),
+            Command::Execute(sql) => {
                 let mut session = instance.sessions.lease()?;
-                cancellable(&mut session, stream, |session| session.run(&Sql::unchecked(text("sql"))))?.into()
+                cancellable(&mut session, stream, |session| session.run(&Sql::unchecked(&sql)))?.into()
             }
-            "value" => instance.sessions.lease()?.value(&Sql::unchecked(text("sql")))?.into(),
-            "select" => {
+            Command::Value(sql) => instance.sessions.lease()?.value(&Sql::unchecked(&sql))?.into(),
+            Command::Select { mirror, sql, format } => {
                 let warnings = match self.queries.fetch_add(1, Ordering::AcqRel) {
                     0..MAX_CONCURRENT_QUERIES => {
-                        query(&instance, text("mirror"), text("sql"), text("format"), stream).map(Some)
+                        query(&instance, &mirror, &sql, format, stream).map(Some).map_err(blame_query)
                     }
                     _ => Ok(None),
                 };
                 self.queries.fetch_sub(1, Ordering::AcqRel);
                 warnings?.into()
             }
-            action => return Err(Error::input(format!("the mirror does not know '{action}': restart its service"))),
         })
     }
 }
 
 /// Runs one SELECT in the mirror's schema, writes its result, and returns the warnings for it.
-fn query(instance: &Instance, name: &str, text: &str, format: &str, stream: &LocalStream) -> Result<Vec<String>> {
+fn query(instance: &Instance, name: &str, text: &str, format: Format, stream: &LocalStream) -> Result<Vec<String>> {
     let (may_open_files, mut session) = (access::is_unrestricted(instance)?, instance.sessions.lease()?);
     let enter = |catalog: &str| session.run(&sql!("USE {}.{}", ident(catalog), ident(name)));
     match instance.tenant_set(name) {
@@ -177,13 +173,13 @@ fn warnings(mirror: &Mirror, query: &str) -> Vec<String> {
         .collect()
 }
 
-/// Sends each write as a chunk.
+/// Sends each write as a piece of output.
 struct Chunks<'a>(&'a LocalStream);
 
 impl Write for Chunks<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write_all(format!("{}\n", bytes.len()).as_bytes())?;
-        self.0.write_all(bytes).map(|()| bytes.len())
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        send(self.0, &Reply::<CommandOutcome>::Output(chunk.to_vec())).map(|()| chunk.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -209,17 +205,13 @@ fn cancellable<T>(session: &mut Lease, stream: &LocalStream, work: impl FnOnce(&
     outcome
 }
 
-/// DuckDB's message quotes the statement, which may contain a secret.
-fn without_statement(error: &Error) -> String {
+/// A table that a query names and that does not exist is an error in the query.
+fn blame_query(error: Error) -> Error {
     match error {
-        Error::Database { message, .. } => message
-            .split("\nLINE ")
-            .next()
-            .unwrap_or_default()
-            .trim()
-            .trim_start_matches("Invalid Input Error: ")
-            .into(),
-        error => error.to_string(),
+        Error::Database { class: ErrorClass::Other, cause: Some(DatabaseCause::MissingObject), .. } => {
+            Error::input(without_statement(&error))
+        }
+        error => error,
     }
 }
 

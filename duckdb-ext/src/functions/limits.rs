@@ -4,18 +4,13 @@
 use maniac_host::Session;
 use maniac_host::sessions::Lease;
 use maniac_model::config::{KeyResult, Limits, resolved};
-use maniac_model::error::{Error, Result};
+use maniac_model::error::Result;
 use maniac_model::sql::{Sql, literal, sql};
 
 /// Applies the given settings. An error names the key that failed.
 pub fn lower(session: &Lease, limits: &Limits) -> KeyResult<()> {
-    let locate_key = |name: &str, outcome: Result<()>| {
-        let text = |error: Error| match error {
-            Error::Database { message, .. } => message.lines().next().unwrap_or_default().to_string(),
-            error => error.to_string(),
-        };
-        outcome.map_err(|error| (format!("duckdb.{name}"), text(error)))
-    };
+    let locate_key =
+        |name: &str, outcome: Result<()>| outcome.map_err(|error| (format!("duckdb.{name}"), error.summary()));
     let set = |name: &'static str, value: &Sql| session.run(&sql!("SET GLOBAL {name} = {value}")).map(drop);
     if let Some(threads) = resolved("duckdb", "threads", &limits.threads)? {
         let lower = sql!("{threads} < current_setting('threads')");

@@ -7,18 +7,18 @@ use maniac_disk::os::path_of_pipe;
 use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_route::protocol::Format;
 use serde_json::Value;
 
 pub type Output<'a> = &'a mut (dyn Write + Send);
 
-/// Runs one SELECT. The formats are `csv`, `parquet`, `json` for an array of objects, and `rows`
-/// for a line with an array for the header and for each row.
-pub fn write(session: &Session, query: &str, format: &str, may_open_files: bool, out: Output<'_>) -> Result<()> {
+/// Runs one SELECT, and writes its rows.
+pub fn write(session: &Session, query: &str, format: Format, may_open_files: bool, out: Output<'_>) -> Result<()> {
     let from = sql!("FROM query({})", literal(query));
     match (format, may_open_files) {
-        ("csv", true) => copy(session, &from, format, out),
-        ("parquet", true) => copy(session, &with_exact_integers(session, &from)?, format, out),
-        ("parquet", false) => {
+        (Format::Csv, true) => copy(session, &from, "csv", out),
+        (Format::Parquet, true) => copy(session, &with_exact_integers(session, &from)?, "parquet", out),
+        (Format::Parquet, false) => {
             Err(Error::input("a mirror with `quack` cannot write Parquet: use --csv, or another mirror"))
         }
         _ => write_lines(session, &from, format, out),
@@ -51,15 +51,15 @@ fn copy(session: &Session, from: &Sql, format: &str, out: Output<'_>) -> Result<
 }
 
 /// Formats each row with an expression. COPY would write NaN and long decimals as inexact JSON.
-fn write_lines(session: &Session, from: &Sql, format: &str, out: Output<'_>) -> Result<()> {
+fn write_lines(session: &Session, from: &Sql, format: Format, out: Output<'_>) -> Result<()> {
     let columns = session.query(&sql!("SELECT column_name, column_type FROM (DESCRIBE {from})"))?;
     let [names, types] =
         [0, 1].map(|index| Vec::from_iter(columns.iter().map(|row| row[index].as_deref().unwrap_or(""))));
     let field = |index: usize| {
         let column = sql!("#{}", index + 1);
         match format {
-            "csv" => csv_field(&sql!("{column}::VARCHAR")),
-            "json" => {
+            Format::Csv => csv_field(&sql!("{column}::VARCHAR")),
+            Format::Json => {
                 sql!("{}, {}", literal(&format!("{}:", Value::from(names[index]))), json_value(&column, types[index]))
             }
             _ => json_value(&column, types[index]),
@@ -67,7 +67,7 @@ fn write_lines(session: &Session, from: &Sql, format: &str, out: Output<'_>) -> 
     };
     let fields = (0..names.len()).map(field).joined(", ',', ");
     let (mut prefix, line, separator, end) = match format {
-        "csv" => {
+        Format::Csv => {
             let header = names.iter().map(|name| csv_field(&literal(name))).joined(", ',', ");
             (
                 session.value(&sql!("SELECT concat({header}, chr(10))"))?.unwrap_or_default(),
@@ -76,7 +76,7 @@ fn write_lines(session: &Session, from: &Sql, format: &str, out: Output<'_>) -> 
                 "",
             )
         }
-        "json" => ("[".into(), sql!("'{{', {fields}, '}}'"), ",\n", "]\n"),
+        Format::Json => ("[".into(), sql!("'{{', {fields}, '}}'"), ",\n", "]\n"),
         _ => (format!("{}\n", Value::from(names.clone())), sql!("'[', {fields}, ']', chr(10)"), "", ""),
     };
     let mut before = "";

@@ -1,9 +1,11 @@
-//! Finds the mirror that serves a branch, and sends queries to it.
+//! Sends requests to mirrors, and finds the mirror that serves a branch.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
 
-use maniac_disk::os::connect_local;
+use maniac_disk::os::{LocalStream, connect_local};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::protocol::{Address, Answer, Refusal, Reply, Request, Tier, receive, send};
 
@@ -49,25 +51,104 @@ impl MirrorClient {
         request: &Request,
         should_continue: &mut dyn FnMut() -> bool,
     ) -> Result<Answer, Refusal> {
-        let mut exchange = || -> io::Result<Result<Answer, Refusal>> {
-            let stream = connect_local(&self.address.socket(tier))?;
-            stream.set_read_timeout(Some(SILENCE_TIMEOUT))?;
-            stream.set_write_timeout(Some(SILENCE_TIMEOUT))?;
-            send(&stream, request)?;
-            loop {
-                match receive(&stream)? {
-                    Reply::Done(outcome) => return Ok(outcome),
-                    Reply::Heartbeat if should_continue() => {}
-                    Reply::Heartbeat => return Ok(Err(Refusal::Unsupported("it was interrupted".into()))),
-                }
-            }
-        };
-        exchange().unwrap_or_else(|error| {
-            let is_silent = matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
+        let mut on_progress = |progress: Progress<'_>| progress == Progress::Heartbeat && should_continue();
+        let interrupted = || Err(Refusal::Unsupported("it was interrupted".into()));
+        let outcome = exchange(&self.address.socket(tier), request, SILENCE_TIMEOUT, &mut on_progress);
+        outcome.map(|outcome| outcome.unwrap_or_else(interrupted)).unwrap_or_else(|error| {
+            let is_silent = is_timeout(&error);
             self.cached = (None, Instant::now() + if is_silent { BACKOFF } else { Duration::ZERO });
             Err(Refusal::Unavailable(
                 if is_silent { "the mirror does not respond" } else { "the mirror is down" }.into(),
             ))
         })
+    }
+}
+
+/// An event while a client waits for the outcome of its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress<'a> {
+    /// No byte has been transferred for the timeout.
+    Silence,
+    /// The request is still running.
+    Heartbeat,
+    /// The mirror has sent a piece of output.
+    Output(&'a [u8]),
+}
+
+/// Sends one request to a socket, and returns its outcome. If `should_continue` returns false for a
+/// message, cancels the request and returns `None`.
+///
+/// # Errors
+/// Fails if the connection does, or with a timeout if `should_continue` returns false for
+/// [`Progress::Silence`]. The request may have taken effect.
+pub fn exchange<Outcome: DeserializeOwned>(
+    socket: &str,
+    request: &impl Serialize,
+    timeout: Duration,
+    should_continue: &mut dyn FnMut(Progress<'_>) -> bool,
+) -> io::Result<Option<Outcome>> {
+    let stream = connect_local(socket)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
+    send(RetryingStream(&stream, should_continue), request)?;
+    loop {
+        let continues = match receive(RetryingStream(&stream, should_continue))? {
+            Reply::Done(outcome) => return Ok(Some(outcome)),
+            Reply::Heartbeat => should_continue(Progress::Heartbeat),
+            Reply::Output(bytes) => should_continue(Progress::Output(&bytes)),
+        };
+        if !continues {
+            return Ok(None);
+        }
+    }
+}
+
+/// Repeats a call that has timed out while its callback agrees, so that no partial message is lost.
+struct RetryingStream<'a>(&'a LocalStream, &'a mut dyn FnMut(Progress<'_>) -> bool);
+
+impl RetryingStream<'_> {
+    fn retry(&mut self, mut call: impl FnMut(&LocalStream) -> io::Result<usize>) -> io::Result<usize> {
+        loop {
+            match call(self.0) {
+                Err(error) if is_timeout(&error) && self.1(Progress::Silence) => {}
+                outcome => return outcome,
+            }
+        }
+    }
+}
+
+impl Read for RetryingStream<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.retry(|mut stream| stream.read(buffer))
+    }
+}
+
+impl Write for RetryingStream<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.retry(|mut stream| stream.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn is_timeout(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_within_a_message_loses_nothing() {
+        let ((client, mut server), mut frame) = (LocalStream::pair().unwrap(), Vec::new());
+        client.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+        send(&mut frame, &"rows").unwrap();
+        let mut bytes = frame.into_iter();
+        let mut send_a_byte = |_: Progress<'_>| bytes.next().is_some_and(|byte| server.write_all(&[byte]).is_ok());
+        assert_eq!(receive::<String>(RetryingStream(&client, &mut send_a_byte)).unwrap(), "rows");
+        assert!(is_timeout(&receive::<String>(RetryingStream(&client, &mut send_a_byte)).unwrap_err()));
     }
 }

@@ -23,7 +23,7 @@ pub mod protocol;
 mod text;
 mod work;
 
-pub use client::MirrorClient;
+pub use client::{MirrorClient, Progress, exchange};
 pub use estimator::{Choice, Estimator, Stage};
 pub use interpreter::estimate_work;
 pub use program::{Instruction, Program};

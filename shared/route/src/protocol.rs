@@ -1,7 +1,11 @@
-//! The messages between a router and a mirror. docs/format.md describes their encoding.
+//! The messages between a mirror and its clients. docs/format.md describes their encoding.
 //!
-//! A connection carries one [`Request`], any number of [`Reply::Heartbeat`], and one other reply.
-//! The router cancels a query by closing the connection.
+//! A connection carries one request, any number of heartbeats and pieces of output, and one
+//! [`Reply::Done`]. The client cancels its request by closing the connection.
+//!
+//! The socket decides what a client may do. A routing socket decodes only a [`Request`], which
+//! reads. A command socket decodes only a [`Command`], and exists only in a DuckDB process that the
+//! `maniac` command has started.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -56,6 +60,11 @@ impl Address {
     pub fn socket(self, tier: Tier) -> String {
         format!("maniac-route-{VERSION}/{:016x}/{}", self.0, tier.name())
     }
+}
+
+/// Returns the name of a command socket at which a served mirror of a file or store may listen.
+pub fn served_socket(path: &[u8], slot: usize) -> String {
+    format!("maniac-mirror-{VERSION}/{:x}/{slot}", checksum(path))
 }
 
 /// The serialized form of a [`Value`].
@@ -183,13 +192,63 @@ pub enum Refusal {
     Unsupported(String),
 }
 
+/// The outcome of a [`Request`].
+pub type QueryOutcome = Result<Answer, Refusal>;
+
+/// A request of the `maniac` command.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Command {
+    /// Listens on one more command socket. Returns false if that name is in use.
+    Listen(String),
+    /// Stores a description of the process for other commands.
+    SetLabel(String),
+    /// Returns that description.
+    Label,
+    /// Returns the status of the process's mirrors. Fails unless this mirror is attached.
+    Status(String),
+    /// Returns the sizes of the databases and lakes.
+    Storage,
+    /// Runs any statement.
+    Execute(String),
+    /// Returns the first value of a query.
+    Value(String),
+    /// Sends the rows of a query as output, and returns the warnings about its tables. Returns null
+    /// instead while too many other queries run.
+    Select {
+        /// The mirror in whose schema the query runs.
+        mirror: String,
+        /// One SELECT statement.
+        sql: String,
+        /// The format of the output.
+        format: Format,
+    },
+}
+
+/// The format of the rows of a [`Command::Select`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Format {
+    /// One line with a JSON array for the header, and one for each row.
+    Rows,
+    /// A JSON array of objects.
+    Json,
+    /// CSV with a header.
+    Csv,
+    /// A Parquet file.
+    Parquet,
+}
+
+/// The result of a [`Command`] as JSON, or the name of an error's kind and its message.
+pub type CommandOutcome = Result<String, (String, String)>;
+
 /// A message from the mirror.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Reply {
-    /// The query is still running.
+pub enum Reply<Outcome = QueryOutcome> {
+    /// The request is still running.
     Heartbeat,
-    /// The query has ended.
-    Done(Result<Answer, Refusal>),
+    /// The request has ended.
+    Done(Outcome),
+    /// The next piece of the request's output.
+    Output(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
 /// Writes one message.

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use maniac_base::Kind;
+use maniac_route::protocol::{Command, Format};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::duckdb::DuckDb;
 use super::progress::with_progress;
@@ -48,9 +48,9 @@ pub fn served(path: &Path) -> Result<Vec<Mirror>> {
 
 /// Returns `None` if no process listens.
 fn read_label(socket: &Socket) -> Result<Option<Label>> {
-    match socket.ask(&json!({"action": "label"})) {
+    match socket.ask(&Command::Label) {
         Err(failure) if failure.is(Kind::Unavailable) => Ok(None),
-        label => Ok(serde_json::from_value(label?).ok()),
+        label => Ok(label?.as_str().and_then(|json| serde_json::from_str(json).ok())),
     }
 }
 
@@ -66,7 +66,7 @@ impl Mirror {
     /// Returns the rows of one SELECT.
     pub fn records(&self, sql: &str) -> Result<Vec<JsonObject>> {
         let mut json = Vec::new();
-        self.query(sql, "json", &mut json)?;
+        self.query(sql, Format::Json, &mut json)?;
         serde_json::from_slice(&json).map_err(|error| Failure::new(Kind::Internal, error))
     }
 
@@ -85,9 +85,9 @@ impl Mirror {
     }
 
     /// Runs one SELECT on the tables as they are, and returns the warnings about them. Waits while
-    /// too many other queries run. `query_output.rs` in the extension describes the formats.
-    pub fn query(&self, sql: &str, format: &str, out: &mut dyn Write) -> Result<Vec<String>> {
-        let request = json!({"action": "select", "mirror": self.name(), "sql": sql, "format": format});
+    /// too many other queries run.
+    pub fn query(&self, sql: &str, format: Format, out: &mut dyn Write) -> Result<Vec<String>> {
+        let request = Command::Select { mirror: self.name().into(), sql: sql.into(), format };
         loop {
             match serde_json::from_value(self.socket.request_into(&request, Duration::MAX, out)?) {
                 Ok(warnings) => return Ok(warnings),

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use maniac_base::{Kind, duration};
+use maniac_route::protocol::Command;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -62,7 +63,7 @@ impl Quack {
 
     /// Restricts the process for the rest of its life, and only then listens.
     pub fn start(&self, duckdb: &DuckDb) -> Result {
-        let version = duckdb.socket.ask(&json!({"action": "value", "sql": "SELECT version()"}))?;
+        let version = duckdb.socket.ask(&Command::Value("SELECT version()".into()))?;
         if !version.as_str().is_some_and(|version| version.starts_with(SUPPORTED_RELEASE)) {
             let message = format!("`quack` cannot keep clients read-only in DuckDB {version}: use 1.5, or a `lake`");
             return Err(Failure::new(Kind::Input, message));
@@ -85,11 +86,11 @@ impl Quack {
              WHERE state = 'active' AND epoch(now()) - epoch(query_started_at) > {}",
             self.max_age.as_secs_f64()
         );
-        if socket.ask(&json!({"action": "value", "sql": overdue}))?.is_null() {
+        if socket.ask(&Command::Value(overdue))?.is_null() {
             return Ok(false);
         }
         for sql in [call("quack_stop", Some(&self.uri()), &json!({})), self.serve()] {
-            socket.ask(&json!({"action": "execute", "sql": sql}))?;
+            socket.ask(&Command::Execute(sql))?;
         }
         Ok(true)
     }

@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use maniac_base::Kind;
+use maniac_route::protocol::Format;
 use sqlite_maniac::{default_store, store_of};
 
 use super::client::{Mirror, served};
@@ -20,25 +21,25 @@ use crate::service_log::log;
 
 pub fn run(context: &Context, args: &Query) -> Result {
     let format = match (args.csv, args.parquet, context.output.json) {
-        (false, false, false) => "rows",
-        (true, false, false) => "csv",
-        (false, true, false) if !stdout().is_terminal() => "parquet",
+        (false, false, false) => Format::Rows,
+        (true, false, false) => Format::Csv,
+        (false, true, false) if !stdout().is_terminal() => Format::Parquet,
         (false, true, false) => {
             return Err(Failure::new(FailureKind::Usage, "Parquet is binary: redirect it to a file"));
         }
-        (false, false, true) => "json",
+        (false, false, true) => Format::Json,
         _ => return Err(Failure::new(FailureKind::Usage, "give only one of --csv, --parquet and --json")),
     };
     let sql = args.sql.clone().map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
     // Only a file gets the result at once, because a pager would block the mirror.
     let (mut file, mut buffer) = (File::from(stdout().as_fd().try_clone_to_owned()?), Vec::new());
-    let out: &mut dyn Write = if format != "rows" && file.metadata()?.is_file() { &mut file } else { &mut buffer };
+    let out: &mut dyn Write =
+        if format != Format::Rows && file.metadata()?.is_file() { &mut file } else { &mut buffer };
     let warnings = open(context, args)?.query(&sql, format, out).map_err(|failure| {
-        let is_of_query = failure.is(Kind::Input) || failure.is(Kind::NotFound);
-        if is_of_query { Failure { kind: FailureKind::Sql, ..failure } } else { failure }
+        if failure.is(Kind::Input) { Failure { kind: FailureKind::Sql, ..failure } } else { failure }
     })?;
     warnings.iter().for_each(|warning| log(context, "warning", &args.store.to_string_lossy(), warning));
-    if format != "rows" {
+    if format != Format::Rows {
         return Ok(file.write_all(&buffer)?);
     }
     let rows = serde_json::Deserializer::from_slice(&buffer).into_iter::<Vec<serde_json::Value>>();

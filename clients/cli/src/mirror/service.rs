@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use maniac_base::Kind;
 use maniac_monitor::{Observer, StoreReader, mirror_problems};
+use maniac_route::protocol::Command;
 use serde_json::{Value, json};
 
 use super::client::Label;
@@ -80,7 +81,7 @@ impl MirrorService {
         }
         settings.setup.iter().try_for_each(|sql| socket.execute(sql))?;
         settings.lake.iter().try_for_each(|lake| self.attach_lake(duckdb, lake))?;
-        socket.ask(&json!({"action": "set_label", "label": label}))?;
+        socket.ask(&Command::SetLabel(json!(label).to_string()))?;
         settings.file.iter().chain([&settings.store]).try_for_each(|path| listen_for_queries(socket, path))?;
         let mut options = json!({
             "schema": settings.name,
@@ -96,7 +97,7 @@ impl MirrorService {
             socket.execute(&call("maniac_iceberg_serve", None, &json!(catalog)))?;
         }
         settings.quack.iter().try_for_each(|quack| quack.start(duckdb))?;
-        socket.ask(&json!({"action": "set_label", "label": Label { is_ready: true, ..label }})).map(drop)
+        socket.ask(&Command::SetLabel(json!(Label { is_ready: true, ..label }).to_string())).map(drop)
     }
 
     /// Attaches the lake with absolute paths, which readers in other directories can use.
@@ -194,7 +195,7 @@ fn with_timeouts(server: &str) -> String {
 /// Lets `maniac query` find the process by a path.
 fn listen_for_queries(socket: &Socket, path: &Path) -> Result {
     for Socket(name) in Socket::all_of(path) {
-        if socket.ask(&json!({"action": "listen", "socket": name}))? == true {
+        if socket.ask(&Command::Listen(name))? == true {
             return Ok(());
         }
     }
@@ -259,12 +260,12 @@ impl MirrorObserver {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn status_request(&self) -> Value {
-        json!({"action": "status", "mirror": self.name})
+    fn status_request(&self) -> Command {
+        Command::Status(self.name.clone())
     }
 
     /// Returns null if the process does not answer.
-    fn ask(&self, request: &Value) -> Value {
+    fn ask(&self, request: &Command) -> Value {
         let socket = self.state().socket.clone();
         socket.and_then(|socket| socket.request(request, OBSERVER_TIMEOUT).ok()).unwrap_or_default()
     }
@@ -289,7 +290,7 @@ impl Observer for MirrorObserver {
     fn storage(&self) -> Vec<Value> {
         // The databases of different processes may have the same name.
         let name = |row: &Value| format!("{}/{}", self.name, row["database"].as_str().unwrap_or_default());
-        let rows = rows(&self.ask(&json!({"action": "storage"})));
+        let rows = rows(&self.ask(&Command::Storage));
         rows.iter()
             .map(|row| json!({"database": name(row), "bytes": row["bytes"], "snapshots": row["snapshots"]}))
             .collect()

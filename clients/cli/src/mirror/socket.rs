@@ -1,12 +1,13 @@
 //! Sends requests to the extension in a DuckDB process. `command_socket.rs` there answers them.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use maniac_base::{Kind, checksum};
-use maniac_disk::os::connect_local;
-use serde_json::{Value, json};
+use maniac_base::Kind;
+use maniac_route::protocol::{Command, CommandOutcome, served_socket};
+use maniac_route::{Progress, exchange};
+use serde_json::Value;
 
 use super::files::resolved;
 use crate::failure::{Failure, Result};
@@ -26,23 +27,23 @@ pub struct Socket(pub String);
 impl Socket {
     /// Returns the sockets at which the served mirrors of a file or store may listen.
     pub fn all_of(path: &Path) -> impl Iterator<Item = Socket> + use<> {
-        let key = checksum(resolved(path).as_os_str().as_encoded_bytes());
-        (0..MAX_MIRRORS).map(move |slot| Socket(format!("maniac/mirror/{key:x}/{slot}")))
+        let path = resolved(path);
+        (0..MAX_MIRRORS).map(move |slot| Socket(served_socket(path.as_os_str().as_encoded_bytes(), slot)))
     }
 
     /// Runs a statement, however long it takes.
     pub fn execute(&self, sql: &str) -> Result {
-        self.request(&json!({"action": "execute", "sql": sql}), Duration::MAX).map(drop)
+        self.request(&Command::Execute(sql.into()), Duration::MAX).map(drop)
     }
 
     /// Returns the result of a request that takes no time.
-    pub fn ask(&self, request: &Value) -> Result<Value> {
+    pub fn ask(&self, request: &Command) -> Result<Value> {
         self.request(request, ANSWER_TIMEOUT)
     }
 
     /// Describes the table that a mirror is loading, if there is one.
     pub fn progress(&self, mirror: &str) -> Option<String> {
-        let status = self.ask(&json!({"action": "status", "mirror": mirror})).ok()?;
+        let status = self.ask(&Command::Status(mirror.into())).ok()?;
         status["mirrors"]
             .as_array()?
             .iter()
@@ -50,50 +51,29 @@ impl Socket {
     }
 
     /// Fails with `Unavailable` if the process is gone, and with `Busy` at the timeout.
-    pub fn request(&self, request: &Value, timeout: Duration) -> Result<Value> {
+    pub fn request(&self, request: &Command, timeout: Duration) -> Result<Value> {
         self.request_into(request, timeout, &mut io::sink())
     }
 
-    /// Like `request`, and writes the chunks of the reply to `out`.
-    pub fn request_into(&self, request: &Value, timeout: Duration, out: &mut dyn Write) -> Result<Value> {
-        let lost = |error: io::Error| {
-            Failure::new(
-                Kind::Unavailable,
-                format!("the mirror's DuckDB has ended ({error}): try again, or see the service's log"),
-            )
-        };
-        let (mut stream, start) = (connect_local(&self.0).map_err(lost)?, Instant::now());
-        stream.set_read_timeout(Some(POLL_INTERVAL))?;
-        stream.write_all(format!("{request}\n").as_bytes()).map_err(lost)?;
-        let retry = |error: io::Error| match signals::check() {
-            Ok(()) if error.kind() != ErrorKind::WouldBlock => Err(lost(error)),
-            Ok(()) if start.elapsed() > timeout => {
-                Err(Failure::new(Kind::Busy, format!("the mirror's DuckDB has not answered for {timeout:?}")))
+    /// Like `request`, and writes the command's output to `out`.
+    pub fn request_into(&self, request: &Command, timeout: Duration, out: &mut dyn Write) -> Result<Value> {
+        let (start, mut status) = (Instant::now(), Ok(()));
+        let outcome = exchange::<CommandOutcome>(&self.0, request, POLL_INTERVAL, &mut |progress| {
+            status = signals::check().and_then(|()| match progress {
+                Progress::Output(bytes) => Ok(out.write_all(bytes)?),
+                _ if start.elapsed() <= timeout => Ok(()),
+                _ => Err(Failure::new(Kind::Busy, format!("the mirror's DuckDB has not answered for {timeout:?}"))),
+            });
+            status.is_ok()
+        });
+        status?;
+        match outcome.transpose().expect("only a failure cancels the request") {
+            Ok(Ok(json)) => serde_json::from_str(&json).map_err(|error| Failure::new(Kind::Internal, error)),
+            Ok(Err((kind, message))) => Err(Failure::new(kind, message)),
+            Err(error) => {
+                let message = format!("the mirror's DuckDB has ended ({error}): try again, or see the service's log");
+                Err(Failure::new(Kind::Unavailable, message))
             }
-            outcome => outcome,
-        };
-        let (mut reader, mut bytes) = (BufReader::new(stream), Vec::new());
-        let mut last = loop {
-            let mut line = Vec::new();
-            while let Err(error) = reader.read_until(b'\n', &mut line) {
-                retry(error)?;
-            }
-            let header: Value = serde_json::from_slice(&line).unwrap_or_default();
-            let Some(length) = header.as_u64() else { break header };
-            let mut chunk = (&mut reader).take(length);
-            bytes.clear();
-            while let Err(error) = chunk.read_to_end(&mut bytes) {
-                retry(error)?;
-            }
-            signals::check()?;
-            out.write_all(&bytes)?;
-        };
-        match last.get_mut("result").map(Value::take) {
-            Some(result) => Ok(result),
-            None => Err(last["error"]
-                .as_str()
-                .and_then(Failure::from_label)
-                .unwrap_or_else(|| lost(ErrorKind::UnexpectedEof.into()))),
         }
     }
 }

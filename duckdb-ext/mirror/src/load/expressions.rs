@@ -195,13 +195,11 @@ pub fn name_taken(form: MirrorTable) -> Error {
 
 /// Returns DuckDB's message about an expression, without the error class and the statement.
 fn reason(error: &Error, table: &MirrorTable) -> String {
-    let Error::Database { message, .. } = error else { return error.to_string() };
-    let message = message.split_once("Error: ").map_or(message.as_str(), |(_, message)| message);
     if let Some(DatabaseCause::MissingColumn(column)) = error.database_cause() {
         let known: Vec<&str> = table.columns.iter().map(|column| column.source.as_str()).collect();
         return format!("{} has no column {column}, only {}", table.source, known.join(", "));
     }
-    message.lines().take_while(|line| !line.trim().is_empty()).collect::<Vec<_>>().join(" ")
+    maniac_host::without_class(error)
 }
 
 /// Returns the names that an expression uses, or why it is not a scalar expression over one row.

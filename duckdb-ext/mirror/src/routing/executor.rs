@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use maniac_base::Version;
-use maniac_host::Activity;
 use maniac_host::sessions::Sessions;
+use maniac_host::{Activity, without_statement};
 use maniac_model::error::Error;
 use maniac_route::protocol::{Answer, Refusal, Request};
 use maniac_translate::{RoutedQuery, Untranslatable, relation_of};
@@ -107,9 +107,7 @@ impl PreparedQuery {
     /// Runs the query. SQLite decides whether a failure is also an error there.
     pub fn run(mut self, activity: Arc<Activity>) -> Result<Answer, Refusal> {
         let values = self.snapshot.query(&self.query.sql, activity).map_err(|error| {
-            let summary = error.summary();
-            let reason = summary.trim_start_matches("Invalid Input Error: ").trim_start_matches("maniac: input: ");
-            Refusal::Unsupported(reason.into())
+            Refusal::Unsupported(without_statement(&error).lines().next().unwrap_or_default().into())
         })?;
         let cells = self.query.convert(values).map_err(|reason| Refusal::Unsupported(reason.0))?;
         Ok(Answer { cells, ..self.empty })
