@@ -8,6 +8,7 @@
 
 pub mod attach;
 mod inherit;
+mod inlined;
 pub mod named_tables;
 pub mod overlay;
 pub mod predecessor;
@@ -15,4 +16,3 @@ pub mod reload;
 mod resume;
 mod salvage;
 pub mod summary;
-mod upgrade;

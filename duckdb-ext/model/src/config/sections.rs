@@ -143,9 +143,6 @@ pub struct Maintenance {
     /// The age up to which all snapshots are kept.
     #[serde(skip_serializing_if = "is_default")]
     pub thin_after: Option<ConfigValue<String>>,
-    /// Ignored. The configurations that earlier releases have stored or printed contain it.
-    #[serde(skip_serializing)]
-    direct_writes: serde::de::IgnoredAny,
     /// Whether the mirror publishes its tables to Iceberg.
     #[serde(skip_serializing_if = "is_default")]
     pub iceberg: Option<ConfigValue<bool>>,

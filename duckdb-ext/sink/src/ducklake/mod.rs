@@ -13,7 +13,7 @@
 //!   snapshots           finds snapshots by their labels
 //!   metadata            has all direct writes to DuckLake's metadata tables
 //!   process_lock        admits one process to a catalog in SQLite
-//!   upgrade             reads what earlier releases have left in a lake
+//!   inlined             finds the rows that other clients have inlined
 //! ```
 
 mod cold;
@@ -21,6 +21,7 @@ mod compaction;
 mod connection;
 mod expiry;
 mod files;
+mod inlined;
 mod maintenance;
 pub mod metadata;
 mod pins;
@@ -29,9 +30,9 @@ mod settings;
 mod sink;
 mod snapshots;
 mod table_files;
-pub mod upgrade;
 
 pub use files::CatalogFiles;
+pub use inlined::inlined_tables;
 pub use metadata::AUTHOR;
 pub use pins::Pins;
 #[cfg(test)]
