@@ -6,8 +6,7 @@ use maniac_history::relations::{self, FunctionInfo};
 
 use super::{
     attach, attach_all, branches, command_socket, config, control, copy, evolve, history, iceberg, maintain, map,
-    materialized_views, monitor, routing, rows, scan, snapshot, status, tenants, tiers, time_travel, transaction,
-    verify, views,
+    materialized_views, monitor, routing, rows, scan, status, tenants, tiers, time_travel, transaction, verify, views,
 };
 use crate::instance::Instance;
 use maniac_host::{
@@ -63,7 +62,6 @@ static TABLES: &[&Function<Instance>] = &[
     &evolve::EVOLVE,
     &evolve::ROLLBACK,
     &evolve::STATUS,
-    &snapshot::SNAPSHOT,
     &history::CHANGES,
     &history::EVENTS,
     &history::DIFF,

@@ -29,7 +29,6 @@ mod routing;
 mod rows;
 mod scan;
 mod shared_resources;
-mod snapshot;
 mod status;
 mod store_args;
 mod tenants;

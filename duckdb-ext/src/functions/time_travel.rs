@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use maniac_base::Version;
+use maniac_model::sql::sql;
+use maniac_sink::{history, own_snapshot_filter};
 
-use super::snapshot::snapshot_of;
 use crate::instance::Instance;
 use maniac_host::{Args, BoundQuery, Kind, LookupFunction, Parameter, QueryFunction};
 use maniac_mirror::{Mirror, PastQuery};
@@ -77,4 +78,41 @@ fn query_at(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQuery>
         args.text("at").ok_or_else(|| Error::input("at is required: give a version, a time in UTC or a tag"))?;
     let at = mirror.source.resolve(&version_ref)?;
     Ok(Box::new(PastQuery { sessions: instance.sessions.clone(), mirror, sql, at }))
+}
+
+/// Returns the latest snapshot at or before `version`, and the version that it shows. That is an
+/// earlier version if `version` was applied in the middle of a batch or did not change this branch.
+fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result<(i64, i64)> {
+    let Some(mirror) = mirror.in_lake() else {
+        return Err(Error::input(format!(
+            "mirror {} is not in a DuckLake, and native tables have no history: read older versions with maniac_query_at",
+            mirror.name
+        )));
+    };
+    let identity = mirror.source.identity();
+    // The applier stores JSON with each snapshot. Other writers may store any text.
+    let info = "TRY_CAST(commit_extra_info AS JSON)";
+    let session = instance.sessions.lease()?;
+    let rows = session.query(&sql!(
+        "SELECT snapshot_id::VARCHAR, ({info}->>'version')::VARCHAR, {info}->>'time_ms' FROM {} \
+         WHERE {} AND TRY_CAST(({info}->>'version') AS BIGINT) <= {version} \
+         ORDER BY snapshot_id DESC LIMIT 1",
+        history(&mirror.target),
+        own_snapshot_filter(&mirror.target, &identity, info),
+    ))?;
+    let number = |text: &Option<String>| text.as_ref().and_then(|text| text.parse::<i64>().ok());
+    let Some((Some(snapshot), Some(applied))) = rows.first().map(|row| (number(&row[0]), number(&row[1]))) else {
+        return Err(Error::not_found(format!(
+            "no snapshot of {} shows version {version} or an earlier one of mirror {}: it was not mirrored yet, or its \
+             snapshots have expired. Use maniac_query_at",
+            mirror.target.catalog, mirror.name
+        )));
+    };
+    // A snapshot from before a resync may show a version that the restored store has replaced.
+    match number(&rows[0][2]).map(|time| mirror.source.find_commit(Version(applied as u64), Some(time))).transpose()? {
+        Some(maniac_base::Presence::Absent { common }) if (common.0 as i64) < applied => {
+            snapshot_of(instance, mirror, common.0 as i64)
+        }
+        _ => Ok((snapshot, applied)),
+    }
 }

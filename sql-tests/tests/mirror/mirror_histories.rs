@@ -465,7 +465,11 @@ impl Case {
         let head = self.head() as u64;
         for _ in 0..6 {
             let asked = self.dice.below(head) as i64 + 1;
-            let found = self.duckdb.run(&format!("FROM maniac_snapshot('laked', {asked})"));
+            let found = self.duckdb.run(&format!("SELECT maniac_at_or_before('laked', {asked})")).and_then(|rows| {
+                let id = integer(&rows[0][0]);
+                self.duckdb
+                    .run(&format!("SELECT {id}::BIGINT, version FROM lake.laked._maniac_state AT (VERSION => {id})"))
+            });
             let (snapshot, version) = match &found {
                 Ok(rows) => (integer(&rows[0][0]), integer(&rows[0][1])),
                 Err(error) if error.to_string().contains("it was not mirrored yet") => continue,
