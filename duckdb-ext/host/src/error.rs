@@ -125,6 +125,24 @@ mod tests {
     }
 
     #[test]
+    fn quoted_names_are_parsed() {
+        let parse = |message| quoted_catalog(&database_error(message, ""));
+        assert_eq!(parse(r#"format: "<"a.b"."c ""d""">", expected"#), Some(("a.b".into(), "c \"d\"".into())));
+        assert_eq!(parse(r#"format: "<{METADATA_CATALOG}>", expected"#), None);
+    }
+
+    #[test]
+    fn messages_lose_their_statement_and_their_class() {
+        for (message, for_client, plain) in [
+            ("Binder Error: a\nb\n\nLINE 1: SELECT c", "Binder Error: a\nb", "a b"),
+            ("Invalid Input Error: maniac: input: a", "a", "a"),
+        ] {
+            let error = database_error(message, "SELECT c");
+            assert_eq!((without_statement(&error), without_class(&error)), (for_client.into(), plain.into()));
+        }
+    }
+
+    #[test]
     fn causes_are_recognized() {
         use DatabaseCause::*;
         for (message, expected) in [

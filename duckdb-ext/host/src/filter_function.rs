@@ -8,11 +8,12 @@
 use std::sync::Arc;
 
 use libduckdb_sys as ffi;
+use maniac_model::schema::ColumnType::{BigInt, Blob, Boolean};
 
 use super::Session;
 use super::handles::HandleRegistry;
 use super::scalar_function::{Arguments, Scalar, register_scalar};
-use super::table_function::Kind;
+use super::session::bytes_of;
 use maniac_model::error::{Error, Result};
 
 /// The declaration of a function whose last argument is the handle of a filter of type `F`.
@@ -44,7 +45,7 @@ pub trait RowFilter: Send + Sync {
 pub fn register_filter(session: &Session, function: &'static FilterFunction<dyn NumberSet>) -> Result<()> {
     let body = Registered { function, handles: session.handles().clone() };
     // SAFETY: the body expects these types.
-    unsafe { register_scalar(session, function.name, ([Kind::Integer; 2], Kind::Boolean), body) }
+    unsafe { register_scalar(session, function.name, (&[BigInt; 2], Boolean), body) }
 }
 
 /// Registers a function of a rowid, a key as a BLOB, and a handle.
@@ -53,9 +54,8 @@ pub fn register_filter(session: &Session, function: &'static FilterFunction<dyn 
 /// Fails if DuckDB rejects it.
 pub fn register_row_filter(session: &Session, function: &'static FilterFunction<dyn RowFilter>) -> Result<()> {
     let body = Registered { function, handles: session.handles().clone() };
-    let signature = ([Kind::Integer, Kind::Blob, Kind::Integer], Kind::Boolean);
     // SAFETY: the body expects these types.
-    unsafe { register_scalar(session, function.name, signature, body) }
+    unsafe { register_scalar(session, function.name, (&[BigInt, Blob, BigInt], Boolean), body) }
 }
 
 struct Registered<F: ?Sized + 'static> {
@@ -96,13 +96,7 @@ impl Scalar for Registered<dyn RowFilter> {
         // SAFETY: the arguments are a BIGINT, a BLOB and a BIGINT. A NULL BLOB is not read.
         unsafe {
             let (filter, blobs) = (self.resolve(arguments.integers(2)[0])?, arguments.strings(1));
-            let key = |row: usize| match arguments.is_valid(1, row) {
-                true => {
-                    let length = ffi::duckdb_string_t_length(*blobs.add(row)) as usize;
-                    std::slice::from_raw_parts(ffi::duckdb_string_t_data(blobs.add(row)).cast::<u8>(), length)
-                }
-                false => &[],
-            };
+            let key = |row: usize| if arguments.is_valid(1, row) { bytes_of(blobs.add(row)) } else { &[] };
             let keys: Vec<&[u8]> = (0..arguments.rows).map(key).collect();
             filter.mark(arguments.integers(0), &keys, cleared(output, arguments.rows));
         }

@@ -6,7 +6,7 @@ use libduckdb_sys as ffi;
 
 use super::Session;
 use super::owned::LogicalType;
-use super::scalar_function::{Arguments, Scalar, register_typed, write_number};
+use super::scalar_function::{Arguments, Scalar, create, write_number};
 use super::vector::logical_type_of;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::ColumnType;
@@ -22,7 +22,7 @@ pub fn register_list_function(session: &Session, name: &str, body: Reduce) -> Re
     // SAFETY: the guard owns the new type. The body reads and writes the same types.
     unsafe {
         let list = LogicalType(ffi::duckdb_create_list_type(logical_type_of(ColumnType::HugeInt).0));
-        register_typed(session, name, ([list], logical_type_of(ColumnType::Double)), ListFunction(body))
+        create(name, &[list], logical_type_of(ColumnType::Double), ListFunction(body)).register(session, name)
     }
 }
 

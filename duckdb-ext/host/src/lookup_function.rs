@@ -9,8 +9,8 @@ use libduckdb_sys as ffi;
 use super::Session;
 use super::caller::Context;
 use super::owned::LogicalType;
-use super::scalar_function::{Arguments, Scalar, set_body, write_number};
-use super::session::text_of;
+use super::scalar_function::{Arguments, Scalar, create, write_number};
+use super::session::bytes_of;
 use super::table_function::{Kind, Registered, c_string, check_registered, logical_type};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::time::timestamp_text;
@@ -28,7 +28,7 @@ pub struct LookupFunction<C: 'static> {
 }
 
 /// The accepted types of the point in time, the function's second argument.
-const MOMENTS: [ffi::duckdb_type; 4] = [
+const POINT_TYPES: [ffi::duckdb_type; 4] = [
     ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT,
     ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP,
     ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP_TZ,
@@ -48,17 +48,12 @@ pub fn register_lookup<C: Context>(
     unsafe {
         let name = c_string(function.name);
         let mut set = ffi::duckdb_create_scalar_function_set(name.as_ptr());
-        for moment in MOMENTS {
-            let mut scalar = ffi::duckdb_create_scalar_function();
-            ffi::duckdb_scalar_function_set_name(scalar, name.as_ptr());
-            for id in [ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR, moment] {
-                ffi::duckdb_scalar_function_add_parameter(scalar, LogicalType(ffi::duckdb_create_logical_type(id)).0);
-            }
-            ffi::duckdb_scalar_function_set_return_type(scalar, logical_type(Kind::Integer).0);
-            ffi::duckdb_scalar_function_set_volatile(scalar);
-            set_body(scalar, Registered { function, context: context.clone() });
-            ffi::duckdb_add_scalar_function_to_set(set, scalar);
-            ffi::duckdb_destroy_scalar_function(&mut scalar);
+        for point in POINT_TYPES {
+            let parameters = [logical_type(Kind::Text), LogicalType(ffi::duckdb_create_logical_type(point))];
+            let body = Registered { function, context: context.clone() };
+            let scalar = create(function.name, &parameters, logical_type(Kind::Integer), body);
+            ffi::duckdb_scalar_function_set_volatile(scalar.0);
+            ffi::duckdb_add_scalar_function_to_set(set, scalar.0);
         }
         let state = ffi::duckdb_register_scalar_function_set(session.raw(), set);
         ffi::duckdb_destroy_scalar_function_set(&mut set);
@@ -68,17 +63,18 @@ pub fn register_lookup<C: Context>(
 
 impl<C: Context> Scalar for Registered<LookupFunction<C>, C> {
     unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
-        // SAFETY: the arguments are a VARCHAR and one of `MOMENTS`, and NULL slots are not read.
+        // SAFETY: the arguments are a VARCHAR and one of `POINT_TYPES`, and NULL slots are not read.
         unsafe {
             let kind = ffi::duckdb_get_type_id(LogicalType(ffi::duckdb_vector_get_column_type(arguments.vector(1))).0);
             let find = |row: usize| {
-                let moment = match kind {
-                    ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => text_of(arguments.strings(1).add(row)),
+                let text = |index| String::from_utf8_lossy(bytes_of(arguments.strings(index).add(row)));
+                let point = match kind {
+                    ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => text(1).into_owned(),
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT => arguments.integers(1)[row].to_string(),
                     _ => timestamp_text(arguments.integers(1)[row])
                         .ok_or_else(|| Error::input("the time is out of range"))?,
                 };
-                (self.function.find)(&self.context, &text_of(arguments.strings(0).add(row)), &moment)
+                (self.function.find)(&self.context, &text(0), &point)
             };
             for row in 0..arguments.rows {
                 let found = (arguments.is_valid(0, row) && arguments.is_valid(1, row)).then(|| find(row));

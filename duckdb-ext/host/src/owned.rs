@@ -26,6 +26,7 @@ guards! {
     Description(duckdb_table_description) => duckdb_table_description_destroy,
     LogicalType(duckdb_logical_type) => duckdb_destroy_logical_type,
     Query(duckdb_pending_result) => duckdb_destroy_pending,
+    ScalarFunction(duckdb_scalar_function) => duckdb_destroy_scalar_function,
     Statement(duckdb_prepared_statement) => duckdb_destroy_prepare,
 }
 

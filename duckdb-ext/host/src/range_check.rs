@@ -3,10 +3,10 @@
 #![allow(unsafe_code)]
 
 use libduckdb_sys as ffi;
+use maniac_model::schema::ColumnType::Double;
 
 use super::Session;
 use super::scalar_function::{Arguments, Scalar, register_scalar};
-use super::table_function::Kind;
 use maniac_model::error::{Error, Result};
 
 /// Registers the function as `name`. The same check in SQL would evaluate its argument twice.
@@ -15,7 +15,7 @@ use maniac_model::error::{Error, Result};
 /// Fails if DuckDB rejects the function.
 pub fn register_range_check(session: &Session, name: &'static str) -> Result<()> {
     // SAFETY: the body expects these types.
-    unsafe { register_scalar(session, name, ([Kind::Double; 2], Kind::Double), RangeCheck) }
+    unsafe { register_scalar(session, name, (&[Double; 2], Double), RangeCheck) }
 }
 
 struct RangeCheck;

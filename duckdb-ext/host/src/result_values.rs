@@ -7,6 +7,7 @@ use libduckdb_sys as ffi;
 use super::Session;
 use super::error::internal_error;
 use super::owned::DataChunk;
+use super::session::bytes_of;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Value;
 use maniac_model::sql::Sql;
@@ -53,11 +54,7 @@ unsafe fn read_chunk(
             );
             let (data, mask) = (ffi::duckdb_vector_get_data(vector), ffi::duckdb_vector_get_validity(vector));
             for row in (0..rows).filter(|row| mask.is_null() || ffi::duckdb_validity_row_is_valid(mask, *row as u64)) {
-                let bytes = || {
-                    let string = data.cast::<ffi::duckdb_string_t>().add(row);
-                    let length = ffi::duckdb_string_t_length(*string) as usize;
-                    std::slice::from_raw_parts(ffi::duckdb_string_t_data(string).cast::<u8>(), length).to_vec().into()
-                };
+                let bytes = || bytes_of(data.cast::<ffi::duckdb_string_t>().add(row)).to_vec().into();
                 values[start + row * columns + column] = match kind {
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT => Value::Integer(*data.cast::<i64>().add(row)),
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_DOUBLE => Value::Real(*data.cast::<f64>().add(row)),

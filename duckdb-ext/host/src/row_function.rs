@@ -5,8 +5,9 @@
 use libduckdb_sys as ffi;
 
 use super::Session;
-use super::scalar_function::{Arguments, Scalar, register_typed, write_number};
-use super::vector::logical_type_of;
+use super::allocation::assign_string;
+use super::scalar_function::{Arguments, Scalar, register_scalar, write_number};
+use super::session::bytes_of;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::ColumnType;
 
@@ -45,10 +46,7 @@ impl<const N: usize> ArgumentRow<N> {
     pub fn text(&self, index: usize) -> &str {
         let slot = self.slot(index, ColumnType::Varchar);
         // SAFETY: the slot has this type, and is not NULL. DuckDB admits only UTF-8 to a VARCHAR.
-        unsafe {
-            let (data, length) = (ffi::duckdb_string_t_data(slot), ffi::duckdb_string_t_length(*slot));
-            std::str::from_utf8_unchecked(std::slice::from_raw_parts(data.cast(), length as usize))
-        }
+        unsafe { std::str::from_utf8_unchecked(bytes_of(slot)) }
     }
 }
 
@@ -98,9 +96,7 @@ impl Output for String {
 
     unsafe fn write(self, output: ffi::duckdb_vector, _: *mut std::ffi::c_void, row: usize) {
         // SAFETY: guaranteed by the caller. DuckDB copies the text.
-        unsafe {
-            ffi::duckdb_vector_assign_string_element_len(output, row as u64, self.as_ptr().cast(), self.len() as u64)
-        }
+        unsafe { assign_string(output, row, self.as_bytes()) }
     }
 }
 
@@ -115,9 +111,8 @@ pub fn register_row_function<const N: usize, T: Output>(
     parameters: [ColumnType; N],
     body: impl Fn(&ArgumentRow<N>) -> std::result::Result<Option<T>, &'static str> + Send + Sync + 'static,
 ) -> Result<()> {
-    let types = (parameters.map(logical_type_of), logical_type_of(T::TYPE));
     // SAFETY: the body reads and writes the same types.
-    unsafe { register_typed(session, name, types, RowFunction { parameters, body }) }
+    unsafe { register_scalar(session, name, (&parameters, T::TYPE), RowFunction { parameters, body }) }
 }
 
 struct RowFunction<const N: usize, F> {

@@ -3,11 +3,13 @@
 #![allow(unsafe_code)]
 
 use libduckdb_sys as ffi;
+use maniac_model::schema::ColumnType;
 
 use super::Session;
 use super::exit::watch;
-use super::owned::LogicalType;
-use super::table_function::{Kind, c_string, check_registered, contain, destroy, logical_type};
+use super::owned::{LogicalType, ScalarFunction};
+use super::table_function::{c_string, check_registered, contain, destroy};
+use super::vector::logical_type_of;
 use maniac_model::error::Result;
 
 /// The body of a scalar function. DuckDB stores it as the function's extra info.
@@ -81,15 +83,25 @@ pub(super) unsafe fn write_number<T>(output: ffi::duckdb_vector, row: usize, val
     }
 }
 
-/// Sets the callback of `scalar`, and passes the ownership of `body` to DuckDB.
+/// Creates a function without registering it.
 ///
 /// # Safety
-/// `scalar` is valid, and has the types that `body` expects.
-pub(super) unsafe fn set_body<T: Scalar>(scalar: ffi::duckdb_scalar_function, body: T) {
-    // SAFETY: DuckDB frees the extra info with the given destructor.
+/// `body` expects vectors of the given types.
+pub(super) unsafe fn create<T: Scalar>(
+    name: &str,
+    parameters: &[LogicalType],
+    result: LogicalType,
+    body: T,
+) -> ScalarFunction {
+    // SAFETY: DuckDB copies the name and the types, and frees `body` with the given destructor.
     unsafe {
+        let scalar = ffi::duckdb_create_scalar_function();
+        ffi::duckdb_scalar_function_set_name(scalar, c_string(name).as_ptr());
+        parameters.iter().for_each(|parameter| ffi::duckdb_scalar_function_add_parameter(scalar, parameter.0));
+        ffi::duckdb_scalar_function_set_return_type(scalar, result.0);
         ffi::duckdb_scalar_function_set_extra_info(scalar, Box::into_raw(Box::new(body)).cast(), Some(destroy::<T>));
         ffi::duckdb_scalar_function_set_function(scalar, Some(call::<T>));
+        ScalarFunction(scalar)
     }
 }
 
@@ -99,7 +111,7 @@ unsafe extern "C" fn call<T: Scalar>(
     output: ffi::duckdb_vector,
 ) {
     watch();
-    // SAFETY: `set_body` has set the extra info. DuckDB flattens the vectors before the call.
+    // SAFETY: `create` has set the extra info. DuckDB flattens the vectors before the call.
     unsafe {
         contain(info, ffi::duckdb_scalar_function_set_error, || {
             let body = &*ffi::duckdb_scalar_function_get_extra_info(info).cast::<T>();
@@ -114,38 +126,21 @@ unsafe extern "C" fn call<T: Scalar>(
 /// Registers a scalar function.
 ///
 /// # Safety
-/// `body` expects vectors of the given kinds.
-pub(super) unsafe fn register_scalar<const N: usize>(
+/// `body` expects vectors of the given types.
+pub(super) unsafe fn register_scalar(
     session: &Session,
     name: &str,
-    (parameters, result): ([Kind; N], Kind),
+    (parameters, result): (&[ColumnType], ColumnType),
     body: impl Scalar,
 ) -> Result<()> {
+    let parameters = Vec::from_iter(parameters.iter().copied().map(logical_type_of));
     // SAFETY: guaranteed by the caller.
-    unsafe { register_typed(session, name, (parameters.map(logical_type), logical_type(result)), body) }
+    unsafe { create(name, &parameters, logical_type_of(result), body) }.register(session, name)
 }
 
-/// Registers a scalar function with any types.
-///
-/// # Safety
-/// `body` expects vectors of the given types.
-pub(super) unsafe fn register_typed<const N: usize>(
-    session: &Session,
-    name: &str,
-    (parameters, result): ([LogicalType; N], LogicalType),
-    body: impl Scalar,
-) -> Result<()> {
-    // SAFETY: the session's connection is open; DuckDB copies name and types.
-    unsafe {
-        let mut scalar = ffi::duckdb_create_scalar_function();
-        ffi::duckdb_scalar_function_set_name(scalar, c_string(name).as_ptr());
-        for parameter in parameters {
-            ffi::duckdb_scalar_function_add_parameter(scalar, parameter.0);
-        }
-        ffi::duckdb_scalar_function_set_return_type(scalar, result.0);
-        set_body(scalar, body);
-        let state = ffi::duckdb_register_scalar_function(session.raw(), scalar);
-        ffi::duckdb_destroy_scalar_function(&mut scalar);
-        check_registered(state, name)
+impl ScalarFunction {
+    pub(super) fn register(self, session: &Session, name: &str) -> Result<()> {
+        // SAFETY: the session's connection is open, and DuckDB copies the function.
+        check_registered(unsafe { ffi::duckdb_register_scalar_function(session.raw(), self.0) }, name)
     }
 }

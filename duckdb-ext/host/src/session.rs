@@ -501,7 +501,7 @@ impl ResultGuard {
                     let validity = ffi::duckdb_vector_get_validity(vector);
                     for row in 0..size {
                         let valid = validity.is_null() || ffi::duckdb_validity_row_is_valid(validity, row);
-                        let text = valid.then(|| text_of(data.add(row as usize)));
+                        let text = valid.then(|| String::from_utf8_lossy(bytes_of(data.add(row as usize))).into());
                         rows[row as usize].push(text);
                     }
                 }
@@ -520,13 +520,13 @@ impl Drop for ResultGuard {
 }
 
 /// # Safety
-/// `string` points to a string of a chunk that is alive.
-pub(super) unsafe fn text_of(string: *mut ffi::duckdb_string_t) -> String {
+/// `string` points to a string of a chunk that is alive during `'a`.
+#[inline]
+pub(super) unsafe fn bytes_of<'a>(string: *mut ffi::duckdb_string_t) -> &'a [u8] {
     // SAFETY: guaranteed by the caller; data and length describe the bytes of the string.
     unsafe {
         let length = ffi::duckdb_string_t_length(*string) as usize;
-        let data = ffi::duckdb_string_t_data(string).cast::<u8>();
-        String::from_utf8_lossy(std::slice::from_raw_parts(data, length)).into_owned()
+        std::slice::from_raw_parts(ffi::duckdb_string_t_data(string).cast(), length)
     }
 }
 

@@ -39,8 +39,6 @@ pub enum Kind {
     Boolean,
     /// `TIMESTAMP`, in microseconds since 1970.
     Timestamp,
-    /// `BLOB`; parameters of scalar functions only.
-    Blob,
     /// A list of texts; parameters only.
     Texts,
     /// Any value, or several in a struct or a list; parameters only.
@@ -179,12 +177,13 @@ impl Args {
         }
     }
 
+    fn get(&self, name: &str) -> &Field {
+        self.named.iter().find(|(key, _)| *key == name).map_or(&Field::Null, |(_, field)| field)
+    }
+
     /// Returns a named string, or `None` if it is omitted or NULL.
     pub fn text(&self, name: &str) -> Option<String> {
-        self.named.iter().find_map(|(key, field)| match field {
-            Field::Text(text) if *key == name => Some(text.clone()),
-            _ => None,
-        })
+        if let Field::Text(text) = self.get(name) { Some(text.clone()) } else { None }
     }
 
     /// Returns a positional integer, or `None` if it is NULL.
@@ -197,10 +196,7 @@ impl Args {
 
     /// Returns a named boolean, or `None` if it is omitted or NULL.
     pub fn boolean(&self, name: &str) -> Option<bool> {
-        self.named.iter().find_map(|(key, field)| match field {
-            Field::Boolean(value) if *key == name => Some(*value),
-            _ => None,
-        })
+        if let Field::Boolean(value) = self.get(name) { Some(*value) } else { None }
     }
 
     /// Returns a named boolean, or false if it is omitted or NULL.
@@ -210,27 +206,17 @@ impl Args {
 
     /// Returns a named list of strings, which is empty if it is omitted or NULL.
     pub fn texts(&self, name: &str) -> Vec<String> {
-        let found = self.named.iter().find_map(|(key, field)| match field {
-            Field::Texts(texts) if *key == name => Some(texts.clone()),
-            _ => None,
-        });
-        found.unwrap_or_default()
+        if let Field::Texts(texts) = self.get(name) { texts.clone() } else { Vec::new() }
     }
 
     /// Returns the values of a named [`Kind::Any`] argument, or `None` if it is omitted.
     pub fn values(&self, name: &str) -> Option<&[(String, Value)]> {
-        self.named.iter().find_map(|(key, field)| match field {
-            Field::Values(values) if *key == name => Some(values.as_slice()),
-            _ => None,
-        })
+        if let Field::Values(values) = self.get(name) { Some(values) } else { None }
     }
 
     /// Returns a named integer, or `None` if it is omitted or NULL.
     pub fn integer(&self, name: &str) -> Option<i64> {
-        self.named.iter().find_map(|(key, field)| match field {
-            Field::Integer(value) if *key == name => Some(*value),
-            _ => None,
-        })
+        if let Field::Integer(value) = self.get(name) { Some(*value) } else { None }
     }
 
     /// Returns a named duration, or `None` if it is omitted or NULL.
@@ -333,12 +319,8 @@ pub(super) fn check_registered(state: ffi::duckdb_state, name: &str) -> Result<(
     is_registered.then_some(()).ok_or_else(|| Error::input(format!("DuckDB refused the function {name}")))
 }
 
-/// The state of one running call.
-enum Call {
-    Ready,
-    Running(Rows),
-    Done,
-}
+/// The remaining rows of a call, once it has started.
+type Call = Option<Rows>;
 
 unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
     // SAFETY: DuckDB passes a valid bind info, whose extra info is the `Registered` given at
@@ -361,7 +343,7 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
 }
 
 unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
-    let call = Box::new(Mutex::new(Call::Ready));
+    let call = Box::new(Mutex::new(Call::None));
     // SAFETY: DuckDB owns the state from here on and frees it with the given destructor. One thread
     // at a time produces rows.
     unsafe {
@@ -381,16 +363,13 @@ unsafe extern "C" fn produce<C: Context>(info: ffi::duckdb_function_info, output
             let args = &*ffi::duckdb_function_get_bind_data(info).cast::<Args>();
             let call = &*ffi::duckdb_function_get_init_data(info).cast::<Mutex<Call>>();
             let mut call = call.lock();
-            if matches!(*call, Call::Ready) {
-                // A call that fails or panics must not be started again.
-                *call = Call::Done;
+            let is_first = call.is_none();
+            // A call that fails or panics must not be started again.
+            let rows = call.get_or_insert_with(|| Box::new(std::iter::empty()));
+            if is_first {
                 registered.context.workers().set(None);
-                *call = Call::Running((registered.function.start)(&registered.context, args)?);
+                *rows = (registered.function.start)(&registered.context, args)?;
             }
-            let Call::Running(rows) = &mut *call else {
-                ffi::duckdb_data_chunk_set_size(output, 0);
-                return Ok(());
-            };
             let limit = ffi::duckdb_vector_size() as usize;
             let mut filled = 0;
             while filled < limit {
@@ -403,7 +382,7 @@ unsafe extern "C" fn produce<C: Context>(info: ffi::duckdb_function_info, output
                 filled += 1;
             }
             if filled == 0 {
-                *call = Call::Done;
+                *rows = Box::new(std::iter::empty());
             }
             ffi::duckdb_data_chunk_set_size(output, filled as u64);
             Ok(())
@@ -460,9 +439,7 @@ pub(super) unsafe fn take_value(mut value: ffi::duckdb_value, kind: Kind) -> Fie
                 });
                 Field::Texts(texts.collect())
             }
-            Kind::Text | Kind::Blob | Kind::Duration | Kind::Version => {
-                Field::optional(take_text(ffi::duckdb_get_varchar(value)))
-            }
+            Kind::Text | Kind::Duration | Kind::Version => Field::optional(take_text(ffi::duckdb_get_varchar(value))),
         };
         ffi::duckdb_destroy_value(&mut value);
         field
@@ -476,7 +453,6 @@ pub(super) fn logical_type(kind: Kind) -> LogicalType {
         Kind::Double => ffi::DUCKDB_TYPE_DUCKDB_TYPE_DOUBLE,
         Kind::Boolean => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BOOLEAN,
         Kind::Timestamp => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP,
-        Kind::Blob => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB,
         Kind::Any | Kind::Duration | Kind::Version => ffi::DUCKDB_TYPE_DUCKDB_TYPE_ANY,
     };
     // SAFETY: the guards own the new types, and a list copies the type of its items.

@@ -7,11 +7,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use libduckdb_sys as ffi;
+use maniac_model::schema::ColumnType::{BigInt, Varchar};
 
 use super::Session;
 use super::handles::{Handle, HandleRegistry};
 use super::scalar_function::{Arguments, Scalar, register_scalar};
-use super::table_function::Kind;
 use super::vector::{ColumnVector, Storage};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Cell;
@@ -42,7 +42,7 @@ impl Texts {
 /// Fails if DuckDB rejects it.
 pub fn register_texts(session: &Session) -> Result<()> {
     // SAFETY: the body expects these types.
-    unsafe { register_scalar(session, NAME, ([Kind::Integer; 2], Kind::Text), TextLookup(session.handles().clone())) }
+    unsafe { register_scalar(session, NAME, (&[BigInt; 2], Varchar), TextLookup(session.handles().clone())) }
 }
 
 struct TextLookup(Arc<HandleRegistry>);

@@ -2,11 +2,12 @@
 
 #![allow(unsafe_code)]
 
-use std::{ptr, slice};
+use std::ptr;
 
 use libduckdb_sys as ffi;
 
 use super::allocation::{assign_string, reserve_list};
+use super::session::bytes_of;
 
 /// The physical layout of a vector.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -47,9 +48,7 @@ pub(super) unsafe fn copy_vector(from: ffi::duckdb_vector, to: ffi::duckdb_vecto
             Form::Bytes => {
                 for row in 0..rows {
                     if validity.is_null() || ffi::duckdb_validity_row_is_valid(validity, row as u64) {
-                        let text = source.cast::<ffi::duckdb_string_t>().add(row);
-                        let (bytes, length) = (ffi::duckdb_string_t_data(text), ffi::duckdb_string_t_length(*text));
-                        assign_string(to, row, slice::from_raw_parts(bytes.cast(), length as usize));
+                        assign_string(to, row, bytes_of(source.cast::<ffi::duckdb_string_t>().add(row)));
                     }
                 }
                 true

@@ -2,13 +2,12 @@
 
 #![allow(unsafe_code)]
 
-use std::slice;
-
 use libduckdb_sys as ffi;
 
 use super::Session;
-use super::scalar_function::{Arguments, Scalar, register_typed};
-use super::vector::{ColumnVector, Storage, logical_type_of};
+use super::scalar_function::{Arguments, Scalar, register_scalar};
+use super::session::bytes_of;
+use super::vector::{ColumnVector, Storage};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, ColumnType, Element};
 
@@ -19,9 +18,8 @@ const NAME: &str = "maniac_vector";
 /// # Errors
 /// Fails if DuckDB rejects it.
 pub fn register_vector(session: &Session) -> Result<()> {
-    let types = ([logical_type_of(ColumnType::Blob)], logical_type_of(ColumnType::Vector(Element::Float)));
     // SAFETY: the body expects these types.
-    unsafe { register_typed(session, NAME, types, FloatVector) }
+    unsafe { register_scalar(session, NAME, (&[ColumnType::Blob], ColumnType::Vector(Element::Float)), FloatVector) }
 }
 
 struct FloatVector;
@@ -36,9 +34,8 @@ impl Scalar for FloatVector {
                     output.write(row, &Cell::Null);
                     continue;
                 }
-                let blob = arguments.strings(0).add(row);
-                let length = ffi::duckdb_string_t_length(*blob) as usize;
-                let bytes = slice::from_raw_parts(ffi::duckdb_string_t_data(blob).cast(), length);
+                let bytes = bytes_of(arguments.strings(0).add(row));
+                let length = bytes.len();
                 if !output.write(row, &Cell::Bytes(bytes)) {
                     return Err(Error::input(format!("{NAME} needs 4 bytes for each float, and a blob has {length}")));
                 }

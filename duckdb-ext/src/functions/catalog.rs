@@ -10,14 +10,14 @@ use super::{
 };
 use crate::instance::Instance;
 use maniac_host::{
-    ConstantFunction, Function, Kind, LookupFunction, Parameter, QueryFunction, ScanFunction, Session, bind_hold,
-    register, register_constant, register_filter, register_lookup, register_number, register_query,
-    register_row_filter, register_scan, register_texts, register_vector,
+    Function, Kind, LookupFunction, Parameter, QueryFunction, ScanFunction, Session, bind_hold, register,
+    register_filter, register_lookup, register_query, register_row_filter, register_row_function, register_scan,
+    register_texts, register_vector,
 };
 use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::READ_FILTER;
 use maniac_sink::{KEY_FILTER, ROW_FILTER};
-use maniac_views::AVERAGE;
+use maniac_views::register_average;
 
 static HOLD: ScanFunction<Instance> = ScanFunction {
     name: "_maniac_hold",
@@ -26,11 +26,7 @@ static HOLD: ScanFunction<Instance> = ScanFunction {
     bind: |instance, args| bind_hold(&instance.handles, args),
 };
 
-static VERSION: ConstantFunction = ConstantFunction {
-    name: "maniac_version",
-    description: "Returns the version of this extension.",
-    value: env!("CARGO_PKG_VERSION"),
-};
+const VERSION: &str = "maniac_version";
 
 static FUNCTIONS: Function<Instance> = history::relation_function!(relations::FUNCTIONS, &[], |_, _| {
     Ok(Box::new(relations::functions(describe_all()).map(|row| row.map(history::fields).map_err(Error::source))))
@@ -91,9 +87,9 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     TABLES.iter().try_for_each(|function| register(session, function, instance))?;
     SCANS.iter().try_for_each(|function| register_scan(session, function, instance))?;
     QUERIES.iter().try_for_each(|function| register_query(session, function, instance))?;
-    register_constant(session, &VERSION)?;
+    register_row_function(session, VERSION, [], |_| Ok(Some(env!("CARGO_PKG_VERSION").to_string())))?;
     LOOKUPS.iter().try_for_each(|function| register_lookup(session, function, instance))?;
-    register_number(session, &AVERAGE)?;
+    register_average(session)?;
     routing::register_all(session)?;
     register_texts(session)?;
     register_vector(session)?;
@@ -114,7 +110,8 @@ fn describe_all() -> Vec<FunctionInfo> {
     let lookups = LOOKUPS.iter().map(|at| scalar(at.name, at.description, at.parameters.map(String::from).into()));
     let vector =
         scalar("maniac_vector", "Reads a blob of little-endian 32-bit floats as a `FLOAT[]`.", vec!["blob".into()]);
-    let scalars = [scalar(VERSION.name, VERSION.description, Vec::new()), vector].into_iter().chain(lookups);
+    let version = scalar(VERSION, "Returns the version of this extension.", Vec::new());
+    let scalars = [version, vector].into_iter().chain(lookups);
     tables.chain(scans).chain(queries).chain(scalars).collect()
 }
 
@@ -133,7 +130,6 @@ fn type_name(kind: Kind) -> &'static str {
         Kind::Double => "double",
         Kind::Boolean => "boolean",
         Kind::Timestamp => "timestamp",
-        Kind::Blob => "blob",
         Kind::Texts => "list",
         Kind::Any => "struct",
         Kind::Duration => "duration",

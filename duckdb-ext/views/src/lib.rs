@@ -28,5 +28,5 @@ pub use maintain::refresh::{Refresh, Refreshes};
 pub use maintain::view::{ALWAYS, OLD, SHADOW, ViewRequest};
 pub use parse::functions::Functions;
 pub use parse::references;
-pub use plan::average::AVERAGE;
+pub use plan::average::register_average;
 pub use plan::step_plan::Class;

@@ -3,11 +3,12 @@
 //! DuckDB divides in C++'s `long double` and rounds to a DOUBLE. No SQL type has that precision, so
 //! `sum(x) / count(x)` sometimes differs.
 
+use maniac_model::schema::ColumnType::{BigInt, Varchar};
 use rustc_apfloat::ieee::Double;
 use rustc_apfloat::{Float, FloatConvert};
 
-use maniac_host::NumberFunction;
-use maniac_model::error::{Error, Result};
+use maniac_host::{Session, register_row_function};
+use maniac_model::error::Result;
 use maniac_model::sql::{Sql, sql};
 
 #[cfg(target_arch = "x86_64")]
@@ -18,7 +19,12 @@ type LongDouble = rustc_apfloat::ieee::Quad;
 type LongDouble = Double;
 
 /// The SQL function `_maniac_average(sum, count)`. The sum is text, which carries its scale.
-pub static AVERAGE: NumberFunction = NumberFunction { name: "_maniac_average", compute: average };
+const AVERAGE: &str = "_maniac_average";
+
+/// Registers that function. Fails if DuckDB rejects it.
+pub fn register_average(session: &Session) -> Result<()> {
+    register_row_function(session, AVERAGE, [Varchar, BigInt], |row| average(row.text(0), row.integer(1)))
+}
 
 /// Returns the expression that averages values of an exact type, given their sum and count.
 pub fn average_expression(data_type: &Sql, sum: &Sql, count: &Sql) -> Sql {
@@ -32,14 +38,14 @@ pub fn average_expression(data_type: &Sql, sum: &Sql, count: &Sql) -> Sql {
         Some(unit) => {
             sql!("CAST(CAST(({sum}) * {unit} AS HUGEINT) AS DOUBLE) / nullif(CAST({count} AS DOUBLE) * {unit}, 0)")
         }
-        None => sql!("{}(CAST({sum} AS VARCHAR), {count})", AVERAGE.name),
+        None => sql!("{}(CAST({sum} AS VARCHAR), {count})", AVERAGE),
     }
 }
 
-fn average(sum: &str, count: i64) -> Result<Option<f64>> {
+fn average(sum: &str, count: i64) -> std::result::Result<Option<f64>, &'static str> {
     let (whole, fraction) = sum.split_once('.').unwrap_or((sum, ""));
     let digits = format!("{whole}{fraction}").parse().ok().zip(10_i128.checked_pow(fraction.len() as u32));
-    let (sum, unit) = digits.ok_or_else(|| Error::input(format!("{} is an internal function", AVERAGE.name)))?;
+    let (sum, unit) = digits.ok_or("_maniac_average is an internal function")?;
     if count <= 0 {
         return Ok(None);
     }
