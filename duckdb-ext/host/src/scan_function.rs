@@ -33,25 +33,25 @@ pub struct ScanPlan {
     pub start: Box<Start>,
 }
 
-type Start = dyn Fn(&[usize]) -> Result<Box<dyn Scan>> + Send + Sync;
+type Start = dyn Fn(&[usize]) -> Result<Scan> + Send + Sync;
 
 /// A running scan.
-pub trait Scan: Send + Sync {
-    /// Returns the maximum useful number of threads.
-    fn threads(&self) -> usize;
-
-    /// Creates one thread's producer. Each row is produced by exactly one of them.
-    fn producer(&self) -> Box<dyn Producer>;
+pub struct Scan {
+    threads: usize,
+    producer: Box<dyn Fn() -> Producer + Send + Sync>,
 }
 
-/// Produces one thread's share of a scan.
-pub trait Producer: Send {
-    /// Writes all columns of up to `limit` rows, and returns their number. Zero ends the scan.
-    ///
-    /// # Errors
-    /// Any error fails the query.
-    fn fill(&mut self, limit: usize, columns: &mut Columns) -> Result<usize>;
+impl Scan {
+    /// Creates a scan for at most `threads` threads, each of which calls `producer` once. Each row
+    /// must come from exactly one of the producers.
+    pub fn new(threads: usize, producer: impl Fn() -> Producer + Send + Sync + 'static) -> Scan {
+        Scan { threads, producer: Box::new(producer) }
+    }
 }
+
+/// Produces one thread's share of a scan. Each call writes all columns of at most the given number
+/// of rows, and returns how many it wrote. Zero ends the scan, and an error fails the query.
+pub type Producer = Box<dyn FnMut(usize, &mut Columns) -> Result<usize> + Send>;
 
 /// The output vectors of the projected columns.
 pub struct Columns(Vec<(usize, ColumnVector)>);
@@ -161,15 +161,15 @@ fn invalid_cell(index: usize, row: usize, what: &str) -> Error {
 }
 
 struct Running {
-    scan: Box<dyn Scan>,
+    scan: Scan,
     /// For each output column, true if it belongs to the table. DuckDB requests a virtual column to
     /// count rows.
     known: Vec<bool>,
 }
 
-type Local = Mutex<Option<Box<dyn Producer>>>;
+type Local = Mutex<Option<Producer>>;
 
-/// Registers a scan.
+/// Registers a scan. Fails if DuckDB rejects it.
 pub fn register_scan<C: Context>(
     session: &Session,
     function: &'static ScanFunction<C>,
@@ -217,7 +217,7 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
             let known: Vec<bool> = asked.iter().map(|index| *index < plan.columns.len()).collect();
             let wanted: Vec<usize> = asked.into_iter().filter(|index| *index < plan.columns.len()).collect();
             let scan = (plan.start)(&wanted)?;
-            ffi::duckdb_init_set_max_threads(info, scan.threads().max(1) as u64);
+            ffi::duckdb_init_set_max_threads(info, scan.threads.max(1) as u64);
             let running = Box::new(Running { scan, known });
             ffi::duckdb_init_set_init_data(info, Box::into_raw(running).cast(), Some(destroy::<Running>));
             Ok(())
@@ -243,7 +243,7 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
             let running = &*ffi::duckdb_function_get_init_data(info).cast::<Running>();
             let local = &*ffi::duckdb_function_get_local_init_data(info).cast::<Local>();
             let mut local = local.lock();
-            let producer = local.get_or_insert_with(|| running.scan.producer());
+            let producer = local.get_or_insert_with(&running.scan.producer);
             let limit = ffi::duckdb_vector_size() as usize;
             let mut columns = Vec::with_capacity(running.known.len());
             for (at, _) in running.known.iter().enumerate().filter(|(_, known)| **known) {
@@ -255,7 +255,7 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
                 column.clear_texts(limit);
                 columns.push((limit, column));
             }
-            let filled = producer.fill(limit, &mut Columns(columns))?;
+            let filled = producer(limit, &mut Columns(columns))?;
             if filled > limit {
                 return Err(invalid_cell(0, filled, "more rows than there is room for"));
             }

@@ -22,9 +22,7 @@ fn copy(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let number = args.integer_at(0);
     if let Some(past) = number.and_then(|number| instance.handles.get::<PastTable>(number)) {
         let columns = past.table.scanned();
-        let start = move |projection: &[usize]| -> Result<Box<dyn Scan>> {
-            Ok(Box::new(CopyScan { job: past.read()?, projection: projection.to_vec() }))
-        };
+        let start = move |projection: &[usize]| Ok(scan(past.read()?, projection.to_vec()));
         return Ok(ScanPlan { columns, start: Box::new(start) });
     }
     let job = number.and_then(|number| instance.handles.get::<CopyJob>(number));
@@ -34,48 +32,25 @@ fn copy(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
         CopyOutput::Rows => job.table.scanned(),
         CopyOutput::Mismatches(_) => MISMATCH_COLUMNS.iter().map(|(name, kind)| (name.to_string(), *kind)).collect(),
     };
-    let start = move |projection: &[usize]| -> Result<Box<dyn Scan>> {
-        Ok(Box::new(CopyScan { job: job.clone(), projection: projection.to_vec() }))
-    };
+    let start = move |projection: &[usize]| Ok(scan(job.clone(), projection.to_vec()));
     Ok(ScanPlan { columns, start: Box::new(start) })
 }
 
-struct CopyScan {
-    job: Arc<CopyJob>,
-    projection: Vec<usize>,
-}
-
-impl Scan for CopyScan {
-    fn threads(&self) -> usize {
-        self.job.scan.parts()
-    }
-
-    fn producer(&self) -> Box<dyn Producer> {
-        let all: Vec<usize> = (0..self.job.table.columns.len()).collect();
-        let (reader, job) = (self.job.scan.clone().reader(&all), self.job.clone());
-        match &self.job.output {
-            CopyOutput::Rows => {
-                Box::new(Rows { reader, job, projection: self.projection.clone(), filler: Filler::default() })
-            }
-            CopyOutput::Mismatches(columns) => {
-                Box::new(Mismatches { reader, job, projection: self.projection.clone(), columns: columns.clone() })
-            }
+/// `projection` has the indexes of the output columns that the statement reads.
+fn scan(job: Arc<CopyJob>, projection: Vec<usize>) -> Scan {
+    Scan::new(job.scan.parts(), move || {
+        let reader = job.scan.clone().reader(&Vec::from_iter(0..job.table.columns.len()));
+        match &job.output {
+            CopyOutput::Rows => rows(reader, job.clone(), projection.clone()),
+            CopyOutput::Mismatches(columns) => mismatches(reader, job.clone(), projection.clone(), columns.clone()),
         }
-    }
+    })
 }
 
-struct Rows {
-    reader: Box<dyn Reader>,
-    job: Arc<CopyJob>,
-    /// The indexes of the projected columns.
-    projection: Vec<usize>,
-    filler: Filler,
-}
-
-impl Producer for Rows {
-    fn fill(&mut self, limit: usize, out: &mut Columns) -> Result<usize> {
-        let (job, projection) = (&self.job, &self.projection);
-        let copied = self.reader.read(limit, &mut |first, rows| {
+fn rows(mut reader: Box<dyn Reader>, job: Arc<CopyJob>, projection: Vec<usize>) -> Producer {
+    let mut filler = Filler::default();
+    Box::new(move |limit, out| {
+        let copied = reader.read(limit, &mut |first, rows| {
             for (at, index) in projection.iter().enumerate() {
                 let Some(column) = job.table.columns.get(*index).map(|column| column.column_type) else {
                     for row in 0..rows.len() {
@@ -87,14 +62,14 @@ impl Producer for Rows {
                 let mut on_mismatch = |row: usize, value: &BorrowedValue<'_>| {
                     job.on_mismatched_value(*index, value, || job.table.key.iter().map(|key| rows.value(row, *key)))
                 };
-                self.filler.fill((rows, *index), column, (out, at, first), &mut on_mismatch)?;
-                job.find_numeric_times(*index, self.filler.skipped().iter().map(|row| rows.value(*row, *index)));
+                filler.fill((rows, *index), column, (out, at, first), &mut on_mismatch)?;
+                job.find_numeric_times(*index, filler.skipped().iter().map(|row| rows.value(*row, *index)));
             }
             Ok(())
         })?;
         job.count(copied as u64)?;
         Ok(copied)
-    }
+    })
 }
 
 /// The columns of the rejects table, without the version and the table name.
@@ -106,25 +81,17 @@ const MISMATCH_COLUMNS: [(&str, ColumnType); 5] = [
     ("reason", ColumnType::Varchar),
 ];
 
-struct Mismatches {
-    reader: Box<dyn Reader>,
-    job: Arc<CopyJob>,
-    projection: Vec<usize>,
-    /// The indexes of the source columns that have mismatched values.
-    columns: Vec<usize>,
-}
-
-impl Producer for Mismatches {
-    fn fill(&mut self, limit: usize, out: &mut Columns) -> Result<usize> {
+/// `columns` has the indexes of the source columns with mismatched values.
+fn mismatches(mut reader: Box<dyn Reader>, job: Arc<CopyJob>, projection: Vec<usize>, columns: Vec<usize>) -> Producer {
+    Box::new(move |limit, out| {
         let mut found = 0;
         // Each source row may produce one output row per column.
-        let at_once = (limit / self.columns.len().max(1)).max(1);
+        let at_once = (limit / columns.len().max(1)).max(1);
         loop {
-            let rows = self.reader.read(at_once, &mut |_, rows| {
+            let rows = reader.read(at_once, &mut |_, rows| {
                 for row in 0..rows.len() {
-                    for column in &self.columns {
-                        found +=
-                            usize::from(put_mismatch(&self.job, &self.projection, *column, (rows, row), found, out)?);
+                    for column in &columns {
+                        found += usize::from(put_mismatch(&job, &projection, *column, (rows, row), found, out)?);
                     }
                 }
                 Ok(())
@@ -133,7 +100,7 @@ impl Producer for Mismatches {
                 return Ok(found);
             }
         }
-    }
+    })
 }
 
 /// If a value does not fit its column, writes it to output row `to` and returns true.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::instance::Instance;
-use maniac_host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
+use maniac_host::{Args, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, fit};
 use maniac_sink::RowsJob;
@@ -24,10 +24,11 @@ fn rows(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let columns = job()?.table.scanned();
     let bound = columns.clone();
     // Look up the handle on each execution, because a cached plan is reused with other rows.
-    let start = move |projection: &[usize]| -> Result<Box<dyn Scan>> {
-        let job = job()?;
+    let start = move |projection: &[usize]| {
+        let (job, projection) = (job()?, projection.to_vec());
         match job.table.scanned() == bound {
-            true => Ok(Box::new(BatchScan { job, projection: projection.to_vec(), next: 0 })),
+            // A batch is too small for a parallel scan.
+            true => Ok(Scan::new(1, move || producer(job.clone(), projection.clone()))),
             false => Err(Error::input(format!(
                 "the columns of table {} have changed since the statement was prepared",
                 job.table.name
@@ -37,30 +38,13 @@ fn rows(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     Ok(ScanPlan { columns, start: Box::new(start) })
 }
 
-#[derive(Clone)]
-struct BatchScan {
-    job: Arc<RowsJob>,
-    projection: Vec<usize>,
-    next: usize,
-}
-
-impl Scan for BatchScan {
-    /// A batch is too small for a parallel scan.
-    fn threads(&self) -> usize {
-        1
-    }
-
-    fn producer(&self) -> Box<dyn Producer> {
-        Box::new(self.clone())
-    }
-}
-
-impl Producer for BatchScan {
-    fn fill(&mut self, limit: usize, out: &mut Columns) -> Result<usize> {
-        let RowsJob { table, rows } = &*self.job;
-        let rows = &rows[self.next..(self.next + limit).min(rows.len())];
+fn producer(job: Arc<RowsJob>, projection: Vec<usize>) -> Producer {
+    let mut next = 0;
+    Box::new(move |limit, out| {
+        let RowsJob { table, rows } = &*job;
+        let rows = &rows[next..(next + limit).min(rows.len())];
         for (to, row) in rows.iter().enumerate() {
-            for (at, index) in self.projection.iter().enumerate() {
+            for (at, index) in projection.iter().enumerate() {
                 match (table.columns.get(*index), row.get(*index)) {
                     (None, _) => {
                         let key = table.key_text(table.key.iter().map(|key| row[*key].clone()));
@@ -75,7 +59,7 @@ impl Producer for BatchScan {
                 }
             }
         }
-        self.next += rows.len();
+        next += rows.len();
         Ok(rows.len())
-    }
+    })
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use super::fill::Filler;
 use super::store_args::StoreArgs;
 use crate::instance::Instance;
-use maniac_host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
+use maniac_host::{Args, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, Names, ValueProfile, show};
-use maniac_model::source::{BorrowedValue, Reader, TableScan};
+use maniac_model::source::{BorrowedValue, Reader};
 
 pub static SCAN: ScanFunction<Instance> = ScanFunction {
     name: "maniac_scan",
@@ -71,60 +71,32 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
         untyped.iter().zip(profiles).for_each(|(index, profile)| columns[*index].1 = profile.inferred_type());
     }
     let described: Arc<[(String, ColumnType)]> = columns.clone().into();
-    let start = move |projection: &[usize]| -> Result<Box<dyn Scan>> {
+    let start = move |projection: &[usize]| {
         // Without `at`, each execution of a prepared statement reads the latest version.
         let version = at.map_or_else(|| source.head(), Ok)?;
         if at.is_none() && source.tables(version)?.iter().find(|now| now.name == table.name) != Some(&table) {
             return Err(Error::input(format!("table {} has changed since the query was prepared", table.name)));
         }
-        let columns = projection.iter().map(|index| described[*index].clone()).collect();
-        let shape = Shape { table: table.name.clone(), columns };
-        let scan = rows(version)?;
-        Ok(Box::new(StoreScan { scan, projection: projection.to_vec(), shape: Arc::new(shape) }))
+        let columns = Vec::from_iter(projection.iter().map(|index| described[*index].clone()));
+        let (scan, name, projection) = (rows(version)?, table.name.clone(), projection.to_vec());
+        Ok(Scan::new(scan.parts(), move || producer(scan.clone().reader(&projection), name.clone(), columns.clone())))
     };
     Ok(ScanPlan { columns, start: Box::new(start) })
 }
 
-struct StoreScan {
-    scan: Arc<dyn TableScan>,
-    projection: Vec<usize>,
-    shape: Arc<Shape>,
-}
-
-/// The table's name and its projected columns.
-struct Shape {
-    table: String,
-    columns: Vec<(String, ColumnType)>,
-}
-
-impl Scan for StoreScan {
-    fn threads(&self) -> usize {
-        self.scan.parts()
-    }
-
-    fn producer(&self) -> Box<dyn Producer> {
-        let reader = self.scan.clone().reader(&self.projection);
-        Box::new(Rows { reader, shape: self.shape.clone(), filler: Filler::default() })
-    }
-}
-
-struct Rows {
-    reader: Box<dyn Reader>,
-    shape: Arc<Shape>,
-    filler: Filler,
-}
-
-impl Producer for Rows {
-    fn fill(&mut self, limit: usize, out: &mut Columns) -> Result<usize> {
-        let Shape { table, columns } = &*self.shape;
-        self.reader.read(limit, &mut |first, rows| {
+/// `columns` are the names and types of the reader's columns.
+fn producer(mut reader: Box<dyn Reader>, table: String, columns: Vec<(String, ColumnType)>) -> Producer {
+    let mut filler = Filler::default();
+    Box::new(move |limit, out| {
+        reader.read(limit, &mut |first, rows| {
             for (index, (name, column)) in columns.iter().enumerate() {
-                let mut refuse = |_: usize, value: &BorrowedValue<'_>| Err(mismatch_error(table, name, *column, value));
-                self.filler.fill((rows, index), *column, (out, index, first), &mut refuse)?;
+                let mut refuse =
+                    |_: usize, value: &BorrowedValue<'_>| Err(mismatch_error(&table, name, *column, value));
+                filler.fill((rows, index), *column, (out, index, first), &mut refuse)?;
             }
             Ok(())
         })
-    }
+    })
 }
 
 #[cold]

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::instance::Instance;
-use maniac_host::{
-    Args, Columns, Field, Function, Kind, Parameter, Producer, Rows, Scan, ScanFunction, ScanPlan, Session,
-};
+use maniac_host::{Args, Field, Function, Kind, Parameter, Rows, Scan, ScanFunction, ScanPlan, Session};
 use maniac_mirror::{InventoryTrigger, Mirror};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable};
@@ -254,30 +252,12 @@ fn probe(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let count = args.integer_at(1).filter(|count| (1..=MAX_COLUMNS).contains(count));
     let count = count.ok_or_else(|| Error::input(format!("{PROBE} is an internal function")))?;
     let reads = args.integer_at(0).and_then(|number| instance.handles.get::<ReadCounter>(number)).unwrap_or_default();
-    let start = move |projection: &[usize]| -> Result<Box<dyn Scan>> {
+    let start = move |projection: &[usize]| {
         reads.count_query(projection);
-        Ok(Box::new(NoRows))
+        Ok(Scan::new(1, || Box::new(|_, _| Ok(0))))
     };
     Ok(ScanPlan {
         columns: (0..count).map(|index| (format!("c{index}"), ColumnType::Varchar)).collect(),
         start: Box::new(start),
     })
-}
-
-struct NoRows;
-
-impl Scan for NoRows {
-    fn threads(&self) -> usize {
-        1
-    }
-
-    fn producer(&self) -> Box<dyn Producer> {
-        Box::new(NoRows)
-    }
-}
-
-impl Producer for NoRows {
-    fn fill(&mut self, _: usize, _: &mut Columns) -> Result<usize> {
-        Ok(0)
-    }
 }
