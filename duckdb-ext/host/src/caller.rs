@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::exit::busy;
+use super::exit::drop_unless_exiting;
 use super::hold::Hold;
 use super::session::Session;
 use maniac_model::error::Result;
@@ -55,10 +55,7 @@ impl WorkersHeld {
     /// Releases the workers, unless the process is exiting.
     pub fn release(&self) {
         let hold = self.hold.lock().take();
-        match busy() {
-            Some(_busy) => drop(hold),
-            None => std::mem::forget(hold),
-        }
+        drop_unless_exiting(hold);
     }
 }
 

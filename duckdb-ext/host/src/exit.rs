@@ -59,6 +59,14 @@ pub fn busy() -> Option<Busy> {
     Some(Busy { _gate: gate, _thread: PhantomData })
 }
 
+/// Drops a value whose destructor calls DuckDB, or leaks it if the process is exiting.
+pub fn drop_unless_exiting<T>(value: T) {
+    match busy() {
+        Some(_busy) => drop(value),
+        None => std::mem::forget(value),
+    }
+}
+
 /// Returns true if an exit is waiting for this thread.
 pub fn is_awaited() -> bool {
     ENDING.load(Ordering::Acquire) && BUSY.try_with(|busy| busy.get() > 0).unwrap_or(false)

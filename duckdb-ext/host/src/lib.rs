@@ -55,7 +55,7 @@ pub use columns::columns;
 pub use ddl_guard::DdlGuard;
 pub use entry::load;
 pub use error::{database_error, is_out_of_memory, quoted_catalog, without_class, without_statement};
-pub use exit::{Busy, busy};
+pub use exit::{Busy, busy, drop_unless_exiting};
 pub use filter_function::{FilterFunction, NumberSet, RowFilter, register_filter, register_row_filter};
 pub use handles::{Handle, HandleRegistry};
 pub use hold_function::bind_hold;

@@ -22,7 +22,7 @@ use super::handles::{Handle, HandleRegistry};
 use super::internals::References;
 use super::owned::{Query, Statement};
 use maniac_model::error::{DatabaseCause, Error, Result};
-use maniac_model::sql::{AsSql, SqlPart, sql};
+use maniac_model::sql::{AsSql, Sql, SqlPart, sql};
 
 /// The only statement that may start while the process exits.
 const ROLLBACK: &str = "ROLLBACK";
@@ -237,6 +237,14 @@ impl Session {
     /// Fails like `query`.
     pub fn value(&self, sql: impl AsSql) -> Result<Option<String>> {
         self.query(sql).map(only_value)
+    }
+
+    /// Counts the rows of a FROM clause.
+    ///
+    /// # Errors
+    /// Returns DuckDB's error.
+    pub fn count(&self, from: &Sql) -> Result<u64> {
+        self.value(&sql!("SELECT count(*)::VARCHAR FROM {from}"))?.unwrap_or_default().parse().map_err(Error::source)
     }
 
     /// Like `query`, for facts that attaching another mirror does not change. The result comes from

@@ -9,6 +9,7 @@ use dashmap::DashMap;
 use maniac_disk::threads;
 use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use super::exit::drop_unless_exiting;
 use crate::{Activity, Busy, CatalogCache, Session, busy};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Sql;
@@ -172,10 +173,7 @@ impl Sessions {
             gone = idle;
             Idle::Closed
         });
-        match busy() {
-            Some(_busy) => drop(gone),
-            None => std::mem::forget(gone),
-        }
+        drop_unless_exiting(gone);
     }
 
     fn exchange(&self, exchange: impl FnOnce(Idle) -> Idle) {

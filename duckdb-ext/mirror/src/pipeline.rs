@@ -26,15 +26,6 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub(crate) fn new(
-        applier: Applier,
-        audit: Audit,
-        lake_tier: Option<LakeTier>,
-        iceberg: Option<IcebergExport>,
-    ) -> Pipeline {
-        Pipeline { applier, migration: Migration::default(), audit, lake_tier, iceberg, lake_error: None }
-    }
-
     /// Runs maintenance on all of the mirror's tables, including views, histories and shadows.
     /// A mirror that publishes to Iceberg then does so, and shows a failure in its status.
     ///

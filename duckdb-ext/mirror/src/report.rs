@@ -69,8 +69,6 @@ pub struct Report {
     pub complete: Version,
     /// The timeline of the source to which these versions belong.
     pub(crate) timeline: u64,
-    /// The commit time of `applied` in ms since 1970, or 0 before the first batch.
-    pub applied_time_ms: i64,
     /// Source transactions applied.
     pub transactions: u64,
     /// Rows written or deleted by batches.
@@ -244,15 +242,20 @@ impl Report {
         }
     }
 
+    /// Counts the values of a load or a batch that did not fit their columns.
+    pub fn record_mismatches(&mut self, stats: WriteStats) {
+        self.widened += stats.widened;
+        self.rounded += stats.rounded;
+        self.rejected += stats.rejected;
+        self.failed += stats.failed;
+    }
+
     pub(crate) fn record_batch(&mut self, transactions: u64, applied: WriteStats) {
         let now = Instant::now();
         self.transactions += transactions;
         self.rows += applied.rows;
         self.batches += 1;
-        self.widened += applied.widened;
-        self.rounded += applied.rounded;
-        self.rejected += applied.rejected;
-        self.failed += applied.failed;
+        self.record_mismatches(applied);
         self.repaired += applied.repaired;
         self.recent.push_back((now, transactions));
         while self.recent.front().is_some_and(|(at, _)| now.duration_since(*at) > RATE_WINDOW) {

@@ -79,11 +79,11 @@ pub struct Continuity {
 }
 
 impl Continuity {
-    /// Starts at the lake's newest snapshot. `catalog` is the location of the catalog's tables.
-    pub fn open(session: &Session, target: &Target, catalog: Sql, branch: &Identity) -> Result<Continuity> {
+    /// Starts at the lake's newest snapshot.
+    pub fn open(session: &Session, target: &Target, branch: &Identity) -> Result<Continuity> {
         let schema = serde_json::Value::from(target.schema.as_str());
         let mut continuity = Continuity {
-            files: LakeFiles::new(session, target, catalog)?,
+            files: LakeFiles::new(session, target)?,
             is_on_server: target.is_in_postgres(),
             attachment: None,
             label: format!(

@@ -44,12 +44,12 @@ pub struct LakeFiles {
 }
 
 impl LakeFiles {
-    pub(crate) fn new(session: &Session, target: &Target, catalog: Sql) -> Result<LakeFiles> {
+    pub(crate) fn new(session: &Session, target: &Target) -> Result<LakeFiles> {
         let data_path =
             session.value(&sql!("SELECT data_path FROM ducklake_settings({})", literal(&target.catalog)))?;
         Ok(LakeFiles {
             target: target.clone(),
-            catalog,
+            catalog: target.metadata(),
             data_path: data_path.unwrap_or_default(),
             directory: None,
             histories: BTreeSet::new(),

@@ -143,12 +143,9 @@ struct Netting {
 impl Netting {
     fn add(&mut self, changes: &TableChanges) {
         for change in &changes.rows {
-            let key_values: Row = match change {
-                RowChange::Insert(row) => pick(&changes.key, |index| row.get(index)),
-                RowChange::Delete(old) | RowChange::Update { old, .. } => {
-                    pick(&changes.key, |index| old.get(index).and_then(Option::as_ref))
-                }
-            };
+            let value = |index: &usize| change.old_value(*index).or_else(|| change.new_value(*index));
+            let key_values: Row =
+                changes.key.iter().map(|index| value(index).cloned().unwrap_or(Value::Null)).collect();
             let index = match self.indexes.entry(Key::of(&key_values)) {
                 Entry::Occupied(occupied) => *occupied.get(),
                 Entry::Vacant(vacant) => {
@@ -190,10 +187,6 @@ fn unchanged(changes: &[(Row, Net)]) -> Vec<usize> {
         }
     }
     unchanged.unwrap_or_default()
-}
-
-fn pick<'a>(key: &[usize], value: impl Fn(usize) -> Option<&'a Value>) -> Row {
-    key.iter().map(|index| value(*index).cloned().unwrap_or(Value::Null)).collect()
 }
 
 fn first(change: &RowChange) -> Net {

@@ -7,8 +7,6 @@ use maniac_model::source::Source;
 
 use crate::netting::NetTable;
 
-const ROWS_AT_ONCE: usize = 2048;
-
 /// Returns true if converting the SQLite keys to the mirror's column types keeps them distinct.
 /// For example, 1 and '1' would collide in a VARCHAR column.
 pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> Result<bool> {
@@ -16,17 +14,12 @@ pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> 
         return Ok(true);
     }
     let (mut reader, mut are_plain) = (source.scan(at, &table.source)?.reader(&table.key), true);
-    while are_plain {
-        let read = reader.read(ROWS_AT_ONCE, &mut |_, rows| {
-            for (part, column) in table.key_columns().enumerate() {
-                are_plain &= (0..rows.len()).all(|row| is_plain(&rows.value(row, part), column.column_type));
-            }
-            Ok(())
-        })?;
-        if read == 0 {
-            break;
+    reader.read_while(&mut |rows| {
+        for (part, column) in table.key_columns().enumerate() {
+            are_plain &= (0..rows.len()).all(|row| is_plain(&rows.value(row, part), column.column_type));
         }
-    }
+        are_plain
+    })?;
     Ok(are_plain)
 }
 

@@ -80,22 +80,10 @@ pub fn find(session: &Session, target: &Target) -> Result<(bool, Option<State>)>
     if !target.lake && target.columns(session, STATE_TABLE).is_some() {
         return Ok((true, Some(read(session, target)?)));
     }
-    let in_schema = |column: &'static str| {
-        sql!(
-            "lower(database_name) = lower({}) AND lower({column}) = lower({})",
-            literal(&target.catalog),
-            literal(&target.schema)
-        )
-    };
-    let schema = session.value(&sql!("SELECT schema_name FROM duckdb_schemas() WHERE {}", in_schema("schema_name")))?;
-    if schema.is_none() {
+    if session.count(&target.listing("schemas"))? == 0 {
         return Ok((false, None));
     }
-    let table = sql!(
-        "SELECT table_name FROM duckdb_tables() WHERE {} AND table_name = {}",
-        in_schema("schema_name"),
-        literal(STATE_TABLE)
-    );
+    let table = sql!("SELECT table_name FROM {} WHERE table_name = '{STATE_TABLE}'", target.listing("tables"));
     match session.value(&table)? {
         Some(_) => Ok((true, Some(read(session, target)?))),
         None => Ok((true, None)),

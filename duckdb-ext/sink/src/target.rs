@@ -132,6 +132,24 @@ impl Target {
         maniac_host::columns(session, &self.catalog, &self.schema, table)
     }
 
+    /// Returns a FROM item with the schema's rows of `duckdb_tables()` or a similar function, which
+    /// reads the catalogs of all attached databases.
+    pub fn listing(&self, objects: &'static str) -> Sql {
+        let (catalog, schema) = (literal(&self.catalog), literal(&self.schema));
+        let is_own = sql!("lower(database_name) = lower({catalog}) AND lower(schema_name) = lower({schema})");
+        sql!("(FROM duckdb_{objects}() WHERE {is_own})")
+    }
+
+    /// Returns the names of the schema's tables and views, including views that fail to bind.
+    ///
+    /// # Errors
+    /// Fails if the catalog of any attached database cannot be read.
+    pub fn relation_names(&self, session: &Session) -> Result<Vec<String>> {
+        let [tables, views] = ["tables", "views"].map(|objects| self.listing(objects));
+        let rows = session.query(&sql!("SELECT table_name FROM {tables} UNION ALL SELECT view_name FROM {views}"))?;
+        Ok(rows.into_iter().flatten().flatten().collect())
+    }
+
     /// Returns the names and the types of a table's or view's columns, as DESCRIBE prints them. A
     /// native table with ordinary types needs no statement.
     ///

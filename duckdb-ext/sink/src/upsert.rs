@@ -177,12 +177,7 @@ pub(crate) fn append<'r>(
     writer.finish()
 }
 
-/// Deletes the rows of the keys and returns how many there were.
-pub(crate) fn delete(connection: &Connection, table: &MirrorTable, keys: &[&[Value]]) -> Result<u64> {
-    delete_by(connection, table, Search::Statistics, keys)
-}
-
-/// Works like `delete`, with the given access method for an integer key.
+/// Deletes the rows of the keys, and returns their number. `search` applies to an integer key.
 pub(crate) fn delete_by(
     Connection { session, target, locators, .. }: &Connection,
     table: &MirrorTable,
@@ -230,10 +225,8 @@ pub fn drifted_tables(session: &Session, target: &Target, tables: &Tables) -> Re
         return Ok(HashSet::new());
     }
     let columns = session.query(&sql!(
-        "SELECT table_name, column_name, data_type FROM duckdb_columns() WHERE lower(database_name) = lower({}) \
-         AND lower(schema_name) = lower({}) ORDER BY table_name, column_index",
-        literal(&target.catalog),
-        literal(&target.schema)
+        "SELECT table_name, column_name, data_type FROM {} ORDER BY table_name, column_index",
+        target.listing("columns")
     ))?;
     let mut found: HashMap<&str, Vec<(&str, &str)>> = HashMap::new();
     for row in &columns {
@@ -255,10 +248,7 @@ pub(crate) fn count(
     table: &MirrorTable,
     keys: &[&[Value]],
 ) -> Result<u64> {
-    of_keys(session, target, table, keys, |rows| {
-        let count = session.value(&sql!("SELECT count(*)::VARCHAR FROM {rows}"))?;
-        Ok(count.and_then(|count| count.parse().ok()).unwrap_or(0))
-    })
+    of_keys(session, target, table, keys, |rows| session.count(rows))
 }
 
 /// Calls `read` with the text after FROM that selects the rows with these keys, under alias `t`.
@@ -349,8 +339,7 @@ fn complete(
         temporary(PATCHES),
         same_key(table, "p")
     ))?;
-    let count = session.value(&sql!("SELECT count(*)::VARCHAR FROM {}", temporary(PATCHED)))?;
-    Ok(count.and_then(|count| count.parse().ok()).unwrap_or(0))
+    session.count(&temporary(PATCHED))
 }
 
 /// Returns one IN list per key column, or `None` if the keys are too many or unsuitable. For a

@@ -27,8 +27,6 @@ use maniac_model::source::{
 };
 use maniac_remote::Freshness;
 
-const ROWS_PER_READ: usize = 2048;
-
 /// Reading fewer rows than this takes less time than starting a thread.
 const ROWS_PER_THREAD: usize = 256;
 
@@ -255,15 +253,12 @@ impl Source for LocalSource {
         let scan = self.scan(at, table)?;
         let sample = scan.sample();
         let parts = (scan.parts() as u64, sample.parts().max(1) as u64);
-        let mut reader = sample.reader(&[]);
-        let mut rows = 0;
-        loop {
-            let read = reader.read(ROWS_PER_READ, &mut |_, _| Ok(()))?;
-            if read == 0 {
-                return Ok(rows * parts.0 / parts.1);
-            }
-            rows += read as u64;
-        }
+        let mut count = 0;
+        sample.reader(&[]).read_while(&mut |rows| {
+            count += rows.len() as u64;
+            true
+        })?;
+        Ok(count * parts.0 / parts.1)
     }
 
     fn last_rowid(&self, time_ms: i64, table: &str) -> Result<Option<i64>> {

@@ -19,6 +19,12 @@ pub fn is_unrestricted(instance: &Instance) -> Result<bool> {
     Ok(setting.as_deref() == Some("true"))
 }
 
+/// Fails unless `subject` may open a socket.
+pub fn check_listening(instance: &Instance, subject: &str) -> Result<()> {
+    let refused = || Error::input(format!("{subject} cannot listen, because enable_external_access is false"));
+    is_unrestricted(instance)?.then_some(()).ok_or_else(refused)
+}
+
 /// Fails unless DuckDB itself may read the path.
 pub fn check(instance: &Instance, path: &str) -> Result<()> {
     if is_unrestricted(instance)? {

@@ -16,7 +16,6 @@ use crate::instance::Instance;
 use maniac_follow::{FileFollower, default_store, is_plain_file};
 use maniac_host::{Args, CatalogCache, Field, Function, Kind, Parameter, Rows, Session};
 use maniac_mirror::{BatchOptions, CopyProgress, Mirror, MirrorOptions, RouteServer, TierRole};
-use maniac_model::config::Document;
 use maniac_model::config::stored_config_error;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{OnMismatch, Selection};
@@ -61,12 +60,7 @@ pub static ATTACH: Function<Instance> = Function {
         Parameter::Named("temperature_rows", Kind::Integer),
         Parameter::Named("temperature_weights", Kind::Any),
     ],
-    columns: &[
-        ("table_name", Kind::Text),
-        ("rows", Kind::Integer),
-        ("version", Kind::Integer),
-        ("warnings", Kind::Text),
-    ],
+    columns: reattach::COLUMNS,
     is_long: |_, _| true,
     start: attach,
 };
@@ -105,10 +99,7 @@ pub fn attach_with(
     tenant: Option<(&SharedResources, &CatalogCache)>,
 ) -> Result<Rows> {
     let shared = tenant.map(|(shared, _)| shared);
-    args.text("config")
-        .filter(|given| Document::is_path(given))
-        .map_or(Ok(()), |path| access::check(instance, &path))?;
-    let mut configured = args.text("config").map(|given| AttachConfig::read(&given)).transpose()?;
+    let mut configured = args.text("config").map(|given| AttachConfig::read(instance, &given)).transpose()?;
     let given = match &configured {
         Some(configured) => args.or(configured.locate_key(configured.config.parameters())?),
         None => args.clone(),
@@ -153,9 +144,7 @@ pub fn attach_with(
     let identity = source.identity();
     if args.flag("routing") {
         RouteServer::address_of(&identity)?;
-        if !access::is_unrestricted(instance)? {
-            return Err(Error::input("routing := true cannot listen, because enable_external_access is false"));
-        }
+        access::check_listening(instance, "routing := true")?;
     }
     let over = args.text("base_mirror").map(|over| fork_of(instance, over, &identity, &target));
     let resync = args.flag("resync");
@@ -187,7 +176,8 @@ pub fn attach_with(
     let mirror = new(&target, settings, source.clone(), tier_role.transpose()?);
     // Omit the options that the mirror stores itself, because later calls may change them.
     mirror.arguments.get_or_init(|| args.without(&["config", "base_mirror", "resync"]));
-    let mut reservation = NameReservation::new(instance, &mirror)?;
+    instance.add(&mirror)?;
+    let mut reservation = NameReservation { instance, mirror: &mirror, kept: false };
     let progress = |table: &str, counter: Arc<CopyProgress>| mirror.copying(table, counter);
     let progress_line = Progress::of(&mirror);
     let mut lake = mirror.tiers().map(|(link, lake)| (link, LakeTier::new(lake)));
@@ -208,12 +198,7 @@ pub fn attach_with(
         limits::lower(&instance.sessions.lease()?, &stored.duckdb).map_err(stored_config_error)?;
     }
     let version = pipeline.applier.version();
-    mirror.update(|report| {
-        report.widened = attached.iter().map(|table| table.copied.widened).sum();
-        report.rounded = attached.iter().map(|table| table.copied.rounded).sum();
-        report.rejected = attached.iter().map(|table| table.copied.rejected).sum();
-        report.failed = attached.iter().map(|table| table.copied.failed).sum();
-    });
+    mirror.update(|report| attached.iter().for_each(|table| report.record_mismatches(table.copied)));
     match shared {
         Some(shared) => shared.workers.add(&mirror, pipeline)?,
         None => maniac_mirror::start(&instance.sessions, &mirror, pipeline)?,
@@ -287,13 +272,6 @@ struct NameReservation<'a> {
     instance: &'a Instance,
     mirror: &'a Arc<Mirror>,
     kept: bool,
-}
-
-impl<'a> NameReservation<'a> {
-    fn new(instance: &'a Instance, mirror: &'a Arc<Mirror>) -> Result<NameReservation<'a>> {
-        instance.add(mirror)?;
-        Ok(NameReservation { instance, mirror, kept: false })
-    }
 }
 
 impl Drop for NameReservation<'_> {

@@ -104,8 +104,7 @@ fn check_options(instance: &Instance, args: &Args) -> Result<usize> {
     attach::settings_of(args, false)?;
     attach::on_mismatch(args)?;
     if let Some(config) = args.text("config") {
-        Some(&config).filter(|given| Document::is_path(given)).map_or(Ok(()), |path| access::check(instance, path))?;
-        AttachConfig::read(&config)?;
+        AttachConfig::read(instance, &config)?;
     }
     if args.text("tenant_config").is_some_and(|path| !path.contains(PLACEHOLDER) || !Document::is_path(&path)) {
         return Err(Error::input(format!("tenant_config must be a path such as 'configs/{PLACEHOLDER}.toml'")));

@@ -27,7 +27,10 @@ pub struct AttachConfig {
 }
 
 impl AttachConfig {
-    pub fn read(given: &str) -> Result<AttachConfig> {
+    pub fn read(instance: &Instance, given: &str) -> Result<AttachConfig> {
+        if Document::is_path(given) {
+            super::access::check(instance, given)?;
+        }
         let document = Document::open(given)?;
         let config = document.read()?;
         Ok(AttachConfig { document, config, schema: Vec::new() })

@@ -43,9 +43,7 @@ pub static LISTEN: Function<Instance> = Function {
     columns: &[("name", maniac_host::Kind::Text)],
     is_long: |_, _| false,
     start: |instance, args| {
-        if !access::is_unrestricted(instance)? {
-            return Err(Error::input("cannot listen for the command, because enable_external_access is false"));
-        }
+        access::check_listening(instance, LISTEN.name)?;
         let (name, observer) = (args.text_at(0, "the socket's name")?, InstanceObserver::new(instance));
         let server =
             Server { instance: Arc::downgrade(instance), observer, label: Mutex::default(), queries: 0.into() };

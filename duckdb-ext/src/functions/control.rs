@@ -89,21 +89,19 @@ fn tenant_set(instance: &Instance, args: &Args) -> Option<Arc<TenantSet>> {
 }
 
 fn ask(instance: &Arc<Instance>, args: &Args, desired_state: DesiredState) -> Result<Rows> {
-    if let Some(mirrors) = tenant_set(instance, args).map(|set| tenants::mirrors(&set)) {
-        mirrors.iter().try_for_each(|mirror| mirror.interrupting(None, || mirror.set_desired_state(desired_state)))?;
-        return Ok(state_rows(&mirrors));
-    }
-    let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
-    mirror.interrupting(None, || mirror.set_desired_state(desired_state))?;
+    let mirrors = match tenant_set(instance, args) {
+        Some(set) => tenants::mirrors(&set),
+        None => vec![instance.mirror(&args.text_at(0, NAME)?)?],
+    };
+    mirrors.iter().try_for_each(|mirror| mirror.interrupting(None, || mirror.set_desired_state(desired_state)))?;
     // The lake tier may have stopped after an error, so resume it too. It needs no pause, because
     // it advances only when the hot tier requests a flush.
-    if let Some((_, lake)) = mirror
-        .tiers()
-        .filter(|(_, lake)| desired_state == DesiredState::Running && lake.desired_state() == DesiredState::Paused)
-    {
-        lake.set_desired_state(desired_state)?;
+    for (_, lake) in mirrors.iter().filter_map(|mirror| mirror.tiers()) {
+        if desired_state == DesiredState::Running && lake.desired_state() == DesiredState::Paused {
+            lake.set_desired_state(desired_state)?;
+        }
     }
-    Ok(state_rows(&[mirror]))
+    Ok(state_rows(&mirrors))
 }
 
 /// Returns true if the wait is likely to take longer than one batch.

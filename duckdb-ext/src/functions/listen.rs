@@ -33,9 +33,7 @@ pub fn listen(
         instance.servers.stop(function);
         None
     } else {
-        if !access::is_unrestricted(instance)? {
-            return Err(Error::input(format!("{function} cannot listen, because enable_external_access is false")));
-        }
+        access::check_listening(instance, function)?;
         let port = args.integer("port").unwrap_or(default_port.into());
         let port = port.try_into().map_err(|_| Error::input(format!("port must be from 0 to 65535; got {port}")))?;
         let [token_file, tls_cert, tls_key] =

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use maniac_base::Version;
 
-use super::reattach::rows;
+use super::reattach::{COLUMNS, rows};
 use crate::instance::Instance;
 use maniac_host::{Args, Function, Kind, Parameter, Rows};
 use maniac_mirror::{Applier, CopyProgress, LoadedTable, Mirror, check_deterministic, report_tables};
@@ -39,12 +39,7 @@ pub static MAP: Function<Instance> = Function {
     name: "maniac_map",
     description: "Replaces a table's mapping, and reloads the table.",
     parameters: PARAMETERS.split_at(PARAMETERS.len() - 3).0,
-    columns: &[
-        ("table_name", Kind::Text),
-        ("rows", Kind::Integer),
-        ("version", Kind::Integer),
-        ("warnings", Kind::Text),
-    ],
+    columns: COLUMNS,
     is_long: |_, _| true,
     start: map,
 };
@@ -80,10 +75,7 @@ pub fn mapping_request(instance: &Arc<Instance>, args: &Args) -> Result<(Arc<Mir
             return Err(Error::input(format!("{}: {reason}", mirror.location)));
         }
         let known: Vec<&str> = sources.iter().map(|source| source.name.as_str()).collect();
-        return Err(Error::with_kind(
-            maniac_base::Kind::NotFound,
-            format!("{} has no table {table}, only {}", mirror.location, known.join(", ")),
-        ));
+        return Err(Error::not_found(format!("{} has no table {table}, only {}", mirror.location, known.join(", "))));
     };
     check_deterministic(&instance.sessions.lease()?, source, &mapping)?;
     // The mapping was validated against the latest schema, so let the mirror catch up. A paused or
@@ -128,10 +120,7 @@ pub fn configure(
         let (tables, views) = updates;
         tables(report);
         report.views = views.unwrap_or_default();
-        report.widened += reloaded.iter().map(|table| table.copied.widened).sum::<u64>();
-        report.rejected += reloaded.iter().map(|table| table.copied.rejected).sum::<u64>();
-        report.rounded += reloaded.iter().map(|table| table.copied.rounded).sum::<u64>();
-        report.failed += reloaded.iter().map(|table| table.copied.failed).sum::<u64>();
+        reloaded.iter().for_each(|table| report.record_mismatches(table.copied));
     });
     mirror.back_up();
     Ok((reloaded, version))

@@ -9,7 +9,7 @@ use maniac_mirror::{Mirror, State};
 use maniac_model::config::ViewConfig;
 use maniac_model::error::{Error, Result};
 
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::sql;
 use maniac_views::{ALWAYS, Functions, MaterializedView, PlannedStep, ViewRequest};
 
 pub static VIEW: Function<Instance> = Function {
@@ -101,11 +101,10 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     }
     let rows = match made.is_awaiting_rows {
         true => Field::Null,
-        false => Field::Integer(count(
-            instance,
-            &mirror,
-            &sql!("SELECT count(*)::VARCHAR FROM {}", mirror.target.table(&made.name)),
-        )?),
+        false => {
+            let _lake = mirror.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
+            Field::Integer(instance.sessions.lease()?.count(&mirror.target.table(&made.name))? as i64)
+        }
     };
     let class = Field::optional(made.class.map(|class| class.name()));
     let row = vec![Field::text(made.name), class, Field::text(made.reason), rows];
@@ -211,10 +210,7 @@ fn check(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         mirror.report().maintained_views.into_iter().filter(|view| view.is_live && !view.is_awaiting_rows).collect();
     let chosen = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(name));
     if let Some(name) = wanted.as_ref().filter(|_| !views.iter().any(|view| chosen(&view.name))) {
-        return Err(Error::with_kind(
-            maniac_base::Kind::NotFound,
-            format!("mirror {} maintains no view {name}: see maniac_views()", mirror.name),
-        ));
+        return Err(Error::not_found(format!("mirror {} maintains no view {name}: see maniac_views()", mirror.name)));
     }
     let mut rows = Vec::new();
     for view in views.iter().filter(|view| chosen(&view.name)) {
@@ -239,14 +235,4 @@ fn drop_view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     })?;
     mirror.back_up();
     Ok(Box::new(std::iter::once(Ok(vec![Field::text(view_name)]))))
-}
-
-fn count(instance: &Instance, mirror: &Mirror, sql: &Sql) -> Result<i64> {
-    Ok(text(instance, mirror, sql)?.parse().unwrap_or(0))
-}
-
-/// Runs a single-value query while holding the lake's lock, if the mirror is in a lake.
-fn text(instance: &Instance, mirror: &Mirror, sql: &Sql) -> Result<String> {
-    let _lake = mirror.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
-    Ok(instance.sessions.lease()?.value(sql)?.unwrap_or_default())
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use maniac_base::{Kind, Version, duration};
+use maniac_host::Kind::{Integer, Text};
 use parking_lot::Mutex;
 
 use crate::instance::Instance;
@@ -12,6 +13,9 @@ use maniac_mirror::{BatchOptions, LoadedTable, Mirror, MirrorOptions, MirrorSumm
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Identity;
 use maniac_sink::Target;
+
+pub const COLUMNS: &[(&str, maniac_host::Kind)] =
+    &[("table_name", Text), ("rows", Integer), ("version", Integer), ("warnings", Text)];
 
 /// Returns the result of `maniac_attach`, with one row per table.
 pub fn rows(mirror: &Mirror, attached: Vec<LoadedTable>, version: Version) -> Rows {

@@ -41,10 +41,7 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
         source.check_readable(version, Arc::new(move |table, _| table.eq_ignore_ascii_case(&wanted)))?;
         let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
         let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
-        return Err(Error::with_kind(
-            maniac_base::Kind::NotFound,
-            format!("{location} has no table {name} at version {version} (tables: {known})"),
-        ));
+        return Err(Error::not_found(format!("{location} has no table {name} at version {version} (tables: {known})")));
     };
     let all_varchar = args.flag("all_varchar");
     let key = args.values("key").map(<[_]>::to_vec);

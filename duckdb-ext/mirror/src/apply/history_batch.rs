@@ -147,14 +147,12 @@ impl RowVersions {
         table: &MirrorTable,
         last: &Commit,
     ) -> Result<()> {
-        let Connection { session, target, .. } = connection;
+        let Connection { session, .. } = connection;
         let numbered = with_ordinal(table);
         make_fit(&numbered, &mut self.rows, on_mismatch);
         let rows = RowsJob::take(&numbered, &mut self.rows);
         if on_mismatch == OnMismatch::Error {
-            reject_failed_rows(session, target, table, rejects, on_mismatch, last.version, &|| {
-                Ok(rows.register(session))
-            })?;
+            reject_failed_rows(connection, table, rejects, on_mismatch, last.version, &|| Ok(rows.register(session)))?;
         }
         // Declared types keep a computed value's collation out of the comparisons.
         let typed = table.output_columns().into_iter().map(|(name, data_type)| sql!("{} {data_type}", ident(name)));

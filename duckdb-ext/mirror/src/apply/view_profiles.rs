@@ -11,7 +11,7 @@ use maniac_base::Version;
 use maniac_model::backoff::Backoff;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnProfile, MirrorTable, Representation};
-use maniac_model::source::{Commit, RowChange, Source};
+use maniac_model::source::{Commit, Source};
 use maniac_model::sql::{Sql, ident};
 use maniac_sqlite_format::{Schema, Table};
 use maniac_translate::{ColumnFacts, Outcome, Untranslatable, relation_of, translate};
@@ -94,17 +94,9 @@ impl ViewProfiles {
                 return false;
             }
             let before = profile.representation();
-            for row in commit.tables.iter().filter(|changes| changes.table == *table).flat_map(|changes| &changes.rows)
-            {
-                let value = match row {
-                    RowChange::Insert(row) => row.get(*index),
-                    RowChange::Update { new, .. } => new.get(*index).and_then(Option::as_ref),
-                    RowChange::Delete(_) => None,
-                };
-                value.into_iter().for_each(|value| profile.add(value));
-                if !profile.is_lossless()
-                    && matches!((row, value), (RowChange::Delete(_), _) | (RowChange::Update { .. }, Some(_)))
-                {
+            for row in commit.rows_of(table) {
+                row.new_value(*index).into_iter().for_each(|value| profile.add(value));
+                if !profile.is_lossless() && row.removes(*index) {
                     self.rescan.schedule();
                 }
             }

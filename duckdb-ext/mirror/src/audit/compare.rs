@@ -65,8 +65,8 @@ fn compare_table(applier: &Applier, table: &MirrorTable) -> Result<Comparison> {
     let Connection { session, target, .. } = applier.connection();
     let scan = applier.source().scan(applier.version(), &table.source)?;
     let job = Arc::new(CopyJob::of_rows(scan, table, applier.options().on_mismatch));
-    let handle = session.register(job.clone());
-    let expected = session.query(&digest(table, &table.rows_of(&sql!("_maniac_copy({})", handle.number))));
+    let (_handle, from) = job.clone().register(session);
+    let expected = session.query(&digest(table, &table.rows_of(&from)));
     let expected = job.take_failure().and(expected)?;
     let is_equal =
         applier.sink().is_intact(table) && session.query(&digest(table, &target.table(&table.name)))? == expected;

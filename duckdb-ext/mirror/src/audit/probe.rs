@@ -53,8 +53,9 @@ impl Probe {
             Subject::Table(source) => {
                 let Some(table) = find_table(applier, source) else { return Ok(None) };
                 let scan = Arc::new(SerialScan(applier.source().scan(applier.version(), source)?));
-                let rows = session.register(Arc::new(CopyJob::of_rows(scan, table, applier.options().on_mismatch)));
-                let expected = digest(table, &table.rows_of(&sql!("_maniac_copy({})", rows.number)));
+                let (rows, from) =
+                    Arc::new(CopyJob::of_rows(scan, table, applier.options().on_mismatch)).register(&session);
+                let expected = digest(table, &table.rows_of(&from));
                 let statements = vec![
                     sql!("CREATE OR REPLACE TEMP TABLE {DIGEST} AS {}", digest(table, &target.table(&table.name))),
                     // The slower scan of the source must not hold back the database's checkpoints.

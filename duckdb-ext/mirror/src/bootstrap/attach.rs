@@ -9,7 +9,7 @@ use maniac_iceberg::prepare_lake;
 use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{OnMismatch, Tables};
-use maniac_model::sql::{literal, sql};
+use maniac_model::sql::sql;
 use maniac_sink::state::{State, StoredOptions};
 use maniac_sink::{
     Connection, Continuity, Discontinuity, MaintenanceChange, MaintenanceSettings, Target, new_owner, state,
@@ -53,9 +53,7 @@ pub fn attach(
     let (source, target) = (mirror.source.clone(), mirror.target.clone());
     let _span = tracing::error_span!("mirror", mirror = mirror.name, database = target.catalog).entered();
     let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
-    let catalog = target.lake.then(|| target.metadata());
-    let mut continuity =
-        catalog.map(|catalog| Continuity::open(&session, &target, catalog, &source.identity())).transpose()?;
+    let mut continuity = target.lake.then(|| Continuity::open(&session, &target, &source.identity())).transpose()?;
     let found = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
     drop(lake);
     options.link.iter().filter(|_| !found.missing.is_empty()).for_each(|link| link.record_loss(true));
@@ -115,7 +113,7 @@ pub fn attach(
     let loaded = if audit.repairs.is_empty() { loaded } else { resume::row_counts(&applier)? };
     let hot = lake_tier.as_ref().map(LakeTier::hot_target);
     let iceberg = IcebergExport::open(applier.connection(), wants_iceberg, hot, mirror.listing.clone())?;
-    Ok((Pipeline::new(applier, audit, lake_tier, iceberg), loaded))
+    Ok((Pipeline { applier, migration: Default::default(), audit, lake_tier, iceberg, lake_error: None }, loaded))
 }
 
 /// Fails if the lake tier would apply versions under another `on_mismatch` than the hot tier did.
@@ -325,16 +323,7 @@ fn drop_empty_schema(Connection { session, target, .. }: &Connection) {
 
 /// Fails if an existing schema has a table or view with the name of a mirror table.
 fn check_names_free(session: &Session, target: &Target, tables: &Tables) -> Result<()> {
-    let names_in = |from: &'static str, name: &'static str| {
-        sql!(
-            "SELECT {name} FROM {from}() WHERE lower(database_name) = lower({}) AND lower(schema_name) = lower({})",
-            literal(&target.catalog),
-            literal(&target.schema)
-        )
-    };
-    let sql = sql!("{} UNION ALL {}", names_in("duckdb_tables", "table_name"), names_in("duckdb_views", "view_name"));
-    let taken: HashSet<String> =
-        session.query(&sql)?.into_iter().flatten().flatten().map(|name| name.to_ascii_lowercase()).collect();
+    let taken: HashSet<String> = target.relation_names(session)?.iter().map(|name| name.to_ascii_lowercase()).collect();
     match tables.iter().find(|table| taken.contains(&table.name.to_ascii_lowercase())) {
         None => Ok(()),
         Some(table) => Err(Error::input(format!(

@@ -7,10 +7,9 @@ use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Lineage, Mapping, Mappings, MirrorTable, OnMismatch, Selection, Tables, fit};
 use maniac_model::source::{Commit, Identity, Row};
-use maniac_model::sql::sql;
 use maniac_sink::netting::{Net, Nets};
 use maniac_sink::upsert::Outcome;
-use maniac_sink::{Connection, Fork, Sink, delta, state};
+use maniac_sink::{Fork, Sink, delta, state};
 use maniac_views::MaterializedViews;
 
 use crate::apply::applier::Applier;
@@ -159,9 +158,7 @@ impl Overlay {
             return sink.drop_table(&table.name, false).map(|()| None);
         }
         if table.projection.as_ref().is_some_and(|projection| projection.condition.is_some()) {
-            let Connection { session, target, .. } = sink.connection();
-            let counted = session.value(&sql!("SELECT count(*)::VARCHAR FROM {}", target.table(&table.name)))?;
-            (count, gone) = (counted.and_then(|rows| rows.parse().ok()).unwrap_or(0), 0);
+            (count, gone) = (sink.session().count(&sink.target().table(&table.name))?, 0);
         }
         Ok(Some(WriteStats {
             rows: count - gone,

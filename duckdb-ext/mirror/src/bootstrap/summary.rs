@@ -4,7 +4,6 @@ use maniac_base::Version;
 use maniac_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::{OnMismatch, Selection, Tables};
-use maniac_model::sql::sql;
 use maniac_sink::state::{self, State};
 use maniac_sink::{MaintenanceSettings, Target};
 
@@ -46,8 +45,7 @@ impl MirrorSummary {
 pub fn count_rows(session: &Session, target: &Target, tables: &Tables) -> Result<Vec<LoadedTable>> {
     let mut counted = Vec::new();
     for table in tables.iter() {
-        let sql = sql!("SELECT count(*)::VARCHAR FROM {}", target.table(&table.name));
-        let rows = session.value(&sql)?.and_then(|count| count.parse().ok()).unwrap_or(0);
+        let rows = session.count(&target.table(&table.name))?;
         counted.push(LoadedTable { table: table.name.clone(), copied: WriteStats { rows, ..WriteStats::default() } });
     }
     counted.sort_by(|a, b| a.table.cmp(&b.table));

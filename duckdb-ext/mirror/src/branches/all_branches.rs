@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maniac_host::sessions::Sessions;
-use maniac_host::{BoundQuery, Fetch, QueryResult, Session};
+use maniac_host::{BoundQuery, Fetch, QueryResult};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Names;
 use maniac_views::references::{references, replace};
@@ -25,7 +25,7 @@ pub struct AllBranchesQuery {
 impl BoundQuery for AllBranchesQuery {
     fn execute(&self, wanted: Fetch) -> Result<QueryResult> {
         let session = self.sessions.lease()?;
-        let known = self.mirrors.iter().map(|mirror| Ok((&**mirror, tables(&session, mirror)?)));
+        let known = self.mirrors.iter().map(|mirror| Ok((&**mirror, mirror.target.relation_names(&session)?)));
         let known: Vec<(&Mirror, Vec<String>)> = known.collect::<Result<_>>()?;
         let has = |tables: &[String], name: &str| tables.iter().any(|table| table.eq_ignore_ascii_case(name));
         let is_table = known.iter().any(|(_, tables)| has(tables, &self.asked));
@@ -79,14 +79,4 @@ impl BoundQuery for AllBranchesQuery {
             Fetch::Rows => session.query_result(&rows),
         }
     }
-}
-
-/// Returns the names of a mirror's tables and views, including views that fail to bind.
-fn tables(session: &Session, mirror: &Mirror) -> Result<Vec<String>> {
-    let (catalog, schema) = (literal(&mirror.target.catalog), literal(&mirror.target.schema));
-    let of = sql!("lower(database_name) = lower({catalog}) AND lower(schema_name) = lower({schema})");
-    let names = session.query(&sql!(
-        "SELECT table_name FROM duckdb_tables() WHERE {of} UNION ALL SELECT view_name FROM duckdb_views() WHERE {of}"
-    ))?;
-    Ok(names.into_iter().flatten().flatten().collect())
 }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use maniac_base::Version;
-use maniac_host::Session;
+use maniac_host::{Handle, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable, OnMismatch, ValueProfile};
 use maniac_model::source::{BorrowedValue, Source, TableScan, Value};
-use maniac_model::sql::sql;
+use maniac_model::sql::{Sql, sql};
 use maniac_sink::{Connection, RowWriter, Target};
 use parking_lot::Mutex;
 
@@ -74,21 +74,19 @@ pub enum CopyOutput {
 }
 
 impl CopyJob {
-    fn new(
-        scan: Arc<dyn TableScan>,
-        table: &MirrorTable,
-        output: CopyOutput,
-        on_mismatch: OnMismatch,
-        counter: Arc<CopyProgress>,
-    ) -> CopyJob {
+    /// Creates a job that returns the table's rows.
+    pub(crate) fn of_rows(scan: Arc<dyn TableScan>, table: &MirrorTable, on_mismatch: OnMismatch) -> CopyJob {
         let findings = table.columns.iter().map(|_| Findings::default()).collect();
-        let (rounded, failure) = (AtomicU64::new(0), Mutex::default());
-        CopyJob { scan, table: table.clone(), output, on_mismatch, counter, rounded, findings, failure }
+        let (counter, rounded, failure) = Default::default();
+        let (table, output) = (table.clone(), CopyOutput::Rows);
+        CopyJob { scan, table, output, on_mismatch, counter, rounded, findings, failure }
     }
 
-    /// Creates a job for a query, which reports no progress.
-    pub(crate) fn of_rows(scan: Arc<dyn TableScan>, table: &MirrorTable, on_mismatch: OnMismatch) -> CopyJob {
-        CopyJob::new(scan, table, CopyOutput::Rows, on_mismatch, Arc::default())
+    /// Returns a FROM item for one statement, which is valid until the handle is dropped.
+    pub(crate) fn register(self: Arc<Self>, session: &Session) -> (Handle, Sql) {
+        let handle = session.register(self);
+        let from = sql!("_maniac_copy({})", handle.number);
+        (handle, from)
     }
 
     fn columns_with(&self, flag: fn(&Findings) -> &AtomicBool) -> Vec<usize> {
@@ -220,12 +218,11 @@ pub fn copy_table(
     loop {
         let scan = source.scan(at, &table.source)?;
         writer.create_table(table, &scan)?;
-        let counter = Arc::new(CopyProgress::default());
-        progress(counter.clone());
-        let job = Arc::new(CopyJob::new(scan, table, CopyOutput::Rows, on_mismatch, counter.clone()));
+        let job = Arc::new(CopyJob::of_rows(scan, table, on_mismatch));
+        progress(job.counter.clone());
         let Connection { session, target, .. } = writer.connection();
-        let handle = session.register(job.clone());
-        let rows = table.rows_of(&sql!("_maniac_copy({})", handle.number));
+        let (_handle, from) = job.clone().register(session);
+        let rows = table.rows_of(&from);
         let order =
             table.projection.as_ref().filter(|_| !target.has_layouts()).and_then(|projection| projection.order());
         // DuckDB reads the pages in parallel only if it need not preserve their order.
@@ -233,9 +230,7 @@ pub fn copy_table(
         let order = order.unwrap_or_default();
         let fill = sql!("INSERT INTO {} FROM {rows}{order}", target.table(&table.name));
         let filled = writer.fill(table, &fill);
-        if let Some(failure) = job.failure.lock().take() {
-            return Err(failure);
-        }
+        job.take_failure()?;
         copied.rows = filled?;
         let (rejected, widened) = (job.columns_with(|findings| &findings.has_rejects), job.columns_to_widen());
         if widened.is_empty() {
@@ -244,26 +239,17 @@ pub fn copy_table(
             }
             copied.rounded = job.rounded.load(Ordering::Relaxed);
             writer.filled(table, copied.rows)?;
+            let Connection { session, target, .. } = writer.connection();
+            let rescan = |output| {
+                let job = CopyJob::of_rows(source.scan(at, &table.source)?, table, on_mismatch);
+                Ok(Arc::new(CopyJob { output, ..job }).register(session))
+            };
             if !rejected.is_empty() {
-                let Connection { session, target, .. } = writer.connection();
-                let scan = source.scan(at, &table.source)?;
-                let output = CopyOutput::Mismatches(rejected);
-                let job = CopyJob::new(scan, table, output, on_mismatch, Arc::default());
-                let handle = session.register(Arc::new(job));
-                let from = sql!("_maniac_copy({})", handle.number);
+                let (_handle, from) = rescan(CopyOutput::Mismatches(rejected))?;
                 copied.rejected = session.run(&rejects::fill(target, table, at, &from))?;
             }
-            if table.projection.is_some() {
-                let Connection { session, target, .. } = writer.connection();
-                let scan = || {
-                    let scan = source.scan(at, &table.source)?;
-                    let job = CopyJob::new(scan, table, CopyOutput::Rows, on_mismatch, Arc::default());
-                    let handle = session.register(Arc::new(job));
-                    let from = sql!("_maniac_copy({})", handle.number);
-                    Ok((handle, from))
-                };
-                copied.failed = reject_failed_rows(session, target, table, rejects, on_mismatch, at, &scan)?;
-            }
+            let rows = || rescan(CopyOutput::Rows);
+            copied.failed = reject_failed_rows(writer.connection(), table, rejects, on_mismatch, at, &rows)?;
             return Ok(copied);
         }
         copied.widened += widened.len() as u64;

@@ -5,8 +5,6 @@ use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable, OnMismatch, ValueProfile, fit};
 use maniac_model::source::{Commit, RowChange, Source, Value};
 
-const ROWS_PER_READ: usize = 2048;
-
 /// Returns the indexes of the widened VARCHAR columns from which the commits may have removed a
 /// mismatched value. A column that an expression reads keeps the type that it was written for.
 /// With `of_any_type`, other widened columns count too.
@@ -21,7 +19,8 @@ pub fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: bool) ->
         };
         let has_bytes = |value: &Value| matches!(value, Value::Text(_) | Value::Blob(_));
         let may_narrow = |row: &RowChange| {
-            let (old, new) = values(row, *index);
+            let old = row.old_value(*index);
+            let new = row.new_value(*index).or(old.filter(|_| !row.removes(*index)));
             let removes_bytes = old.is_some_and(has_bytes) && !new.is_some_and(has_bytes);
             match declared {
                 ColumnType::Untyped => removes_bytes,
@@ -32,25 +31,12 @@ pub fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: bool) ->
             }
         };
         let may_remove = |commit: &Commit| {
-            let mut rows =
-                commit.tables.iter().filter(|changes| changes.table == table.source).flat_map(|changes| &changes.rows);
+            let mut rows = commit.rows_of(&table.source);
             commit.schema.is_some() || commit.unfollowed().any(|name| *name == table.source) || rows.any(may_narrow)
         };
         (is_wide || declared == ColumnType::Blob) && !table.is_read(*index) && commits.iter().any(may_remove)
     };
     table.columns.iter().enumerate().filter(is_candidate).map(|(index, _)| index).collect()
-}
-
-/// Returns a column's value before and after a change, as far as the change has them.
-fn values(row: &RowChange, index: usize) -> (Option<&Value>, Option<&Value>) {
-    match row {
-        RowChange::Insert(new) => (None, new.get(index)),
-        RowChange::Delete(old) => (old.get(index).and_then(Option::as_ref), None),
-        RowChange::Update { old, new } => {
-            let old = old.get(index).and_then(Option::as_ref);
-            (old, new.get(index).and_then(Option::as_ref).or(old))
-        }
-    }
 }
 
 /// Returns the column with its declared type, unless its values at a version still need its type.
@@ -63,17 +49,12 @@ pub fn narrowed(source: &dyn Source, at: Version, table: &MirrorTable, index: us
     let (mut census, mut fits) =
         (ValueProfile::of(column_type, None).under(OnMismatch::Widen, table, index), !column.is_inferred());
     let is_text = table.columns[index].column_type == ColumnType::Varchar;
-    while fits || is_text && !census.is_decided() {
-        let count = reader.read(ROWS_PER_READ, &mut |_, rows| {
-            for value in (0..rows.len()).map(|row| rows.value(row, 0)) {
-                fits &= fit(&value, column_type).is_some() || OnMismatch::Widen.rejects(table, index, &value);
-                census.count(&value);
-            }
-            Ok(())
-        })?;
-        if count == 0 {
-            break;
+    reader.read_while(&mut |rows| {
+        for value in (0..rows.len()).map(|row| rows.value(row, 0)) {
+            fits &= fit(&value, column_type).is_some() || OnMismatch::Widen.rejects(table, index, &value);
+            census.count(&value);
         }
-    }
+        fits || is_text && !census.is_decided()
+    })?;
     Ok((fits || is_text && census.next_type(&column, false) != ColumnType::Varchar).then_some(column))
 }

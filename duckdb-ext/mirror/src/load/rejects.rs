@@ -12,7 +12,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::{
     Cell, ColumnType, MirrorColumn, MirrorTable, OnMismatch, REJECTS_TABLE, Tables, class, fit, reason, show,
 };
-use maniac_model::source::{BorrowedValue, RowChange, TableChanges, Value};
+use maniac_model::source::{BorrowedValue, TableChanges, Value};
 use maniac_model::sql::{Sql, ident, literal, sql};
 use maniac_sink::netting::{Net, NetTable};
 use maniac_sink::{Connection, Target, state};
@@ -186,12 +186,8 @@ pub fn mismatch_error<'v>(
 pub fn has_mismatch(tables: &Tables, changes: &TableChanges, counts: fn(&MirrorColumn) -> bool) -> bool {
     let Some(table) = tables.position(&changes.table).map(|index| &tables[index]) else { return false };
     let is_counted = |index: usize, value: &Value| is_mismatch(table, index, value) && counts(&table.columns[index]);
-    changes.rows.iter().any(|change| match change {
-        RowChange::Insert(row) => row.iter().enumerate().any(|(index, value)| is_counted(index, value)),
-        RowChange::Update { new, .. } => {
-            new.iter().enumerate().any(|(index, value)| value.as_ref().is_some_and(|value| is_counted(index, value)))
-        }
-        RowChange::Delete(_) => false,
+    changes.rows.iter().any(|change| {
+        (0..table.columns.len()).any(|index| change.new_value(index).is_some_and(|value| is_counted(index, value)))
     })
 }
 
@@ -222,18 +218,8 @@ fn round(table: &MirrorTable, changes: &mut NetTable, on_mismatch: OnMismatch) -
 fn mismatches(table: &MirrorTable, changes: &NetTable) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     for (change, (_, net)) in changes.changes.iter().enumerate() {
-        let mut check = |index: usize, value: &Value| {
-            if is_mismatch(table, index, value) {
-                found.push((change, index));
-            }
-        };
-        match net {
-            Net::Insert(row) | Net::Replace(row) => row.iter().enumerate().for_each(|(at, value)| check(at, value)),
-            Net::Patch(values) => {
-                values.iter().enumerate().for_each(|(at, value)| value.iter().for_each(|value| check(at, value)));
-            }
-            Net::Delete => {}
-        }
+        let differs = |index: &usize| net.value(*index).is_some_and(|value| is_mismatch(table, *index, value));
+        found.extend((0..table.columns.len()).filter(differs).map(|index| (change, index)));
     }
     found
 }

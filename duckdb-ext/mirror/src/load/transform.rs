@@ -1,12 +1,12 @@
 //! Evaluates a mapping's expressions for the rows of a batch, and handles their failures.
 
 use maniac_base::Version;
-use maniac_host::{Handle, Session};
+use maniac_host::Handle;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, OnMismatch, REJECTS_TABLE};
 use maniac_model::sql::{Sql, literal, sql};
 use maniac_sink::netting::NetTable;
-use maniac_sink::{Connection, RowsJob, Target};
+use maniac_sink::{Connection, RowsJob};
 
 use crate::load::rejects::Rejects;
 
@@ -16,7 +16,7 @@ pub type Rows<'a> = &'a dyn Fn() -> Result<(Handle, Sql)>;
 /// Replaces the complete rows in `changes` with a query that maps them. Returns a handle that must
 /// live until they are written, and the number of failed evaluations.
 pub fn transform(
-    Connection { session, target, .. }: &Connection,
+    connection @ Connection { session, .. }: &Connection,
     table: &MirrorTable,
     rejects: &mut Rejects,
     changes: &mut NetTable,
@@ -27,7 +27,7 @@ pub fn transform(
         return Ok(None);
     }
     let job = RowsJob::take(table, changes);
-    let failed = reject_failed_rows(session, target, table, rejects, on_mismatch, at, &|| Ok(job.register(session)))?;
+    let failed = reject_failed_rows(connection, table, rejects, on_mismatch, at, &|| Ok(job.register(session)))?;
     let (handle, from) = job.register(session);
     changes.mapped = Some(table.rows_of(&from));
     Ok(Some((handle, failed)))
@@ -36,8 +36,7 @@ pub fn transform(
 /// Writes a reject for each failed evaluation and returns their number. Under the policy `error`,
 /// fails instead.
 pub fn reject_failed_rows(
-    session: &Session,
-    target: &Target,
+    Connection { session, target, .. }: &Connection,
     table: &MirrorTable,
     rejects: &mut Rejects,
     on_mismatch: OnMismatch,

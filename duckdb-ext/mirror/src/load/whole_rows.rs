@@ -8,7 +8,6 @@ use maniac_model::schema::MirrorTable;
 use maniac_model::source::{Row, Source, Value};
 use maniac_sink::netting::{Key, Net, NetTable};
 
-const ROWS_PER_READ: usize = 2048;
 /// Up to this many rows are looked up by key. More are found by a full scan, unless the table has
 /// at least `ROWS_PER_SEEK` rows for each of them.
 const MAX_SEEKS: usize = 2_000;
@@ -77,21 +76,15 @@ fn complete_by_scan(source: &dyn Source, table: &MirrorTable, changes: &mut NetT
     let all: Vec<usize> = (0..table.columns.len()).collect();
     let mut reader = source.scan(at, &table.source)?.reader(&all);
     let mut key = Vec::new();
-    while !wanted.is_empty() {
-        let read = reader.read(ROWS_PER_READ, &mut |_, rows| {
-            for row in 0..rows.len() {
-                key.clear();
-                key.extend(table.key.iter().map(|index| rows.value(row, *index).into_owned()));
-                if let Some(index) = wanted.remove(&Key::of(&key)) {
-                    let values = all.iter().map(|column| rows.value(row, *column).into_owned());
-                    changes.changes[index].1 = Net::Replace(values.collect());
-                }
+    reader.read_while(&mut |rows| {
+        for row in 0..rows.len() {
+            key.clear();
+            key.extend(table.key.iter().map(|index| rows.value(row, *index).into_owned()));
+            if let Some(index) = wanted.remove(&Key::of(&key)) {
+                let values = all.iter().map(|column| rows.value(row, *column).into_owned());
+                changes.changes[index].1 = Net::Replace(values.collect());
             }
-            Ok(())
-        })?;
-        if read == 0 {
-            break;
         }
-    }
-    Ok(())
+        !wanted.is_empty()
+    })
 }

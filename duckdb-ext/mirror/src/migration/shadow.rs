@@ -17,6 +17,7 @@ use maniac_sink::netting::{Net, NetTable, net};
 use maniac_sink::upsert::Outcome;
 use maniac_sink::{Connection, RowsJob, Sink};
 
+use crate::audit::compare::digest;
 use crate::load::copy::{prefer_order, widen};
 use crate::load::rejects::{Rejects, Resolution, make_fit};
 use crate::load::transform::{reject_failed_rows, transform};
@@ -25,7 +26,6 @@ use crate::load::whole_rows::complete;
 /// A step reads for about this long, and at most one DuckDB row group.
 const STEP_DURATION: Duration = Duration::from_millis(50);
 const MAX_ROWS: usize = 122_880;
-const ROWS_PER_READ: usize = 2048;
 /// If one transaction changes more bytes of the table than this, the shadow table is reloaded
 /// instead of updated incrementally.
 const MAX_FOLLOWED_BYTES: u64 = 64 << 20;
@@ -117,20 +117,15 @@ impl Shadow {
     /// Reads the rows for one step. An empty result marks the end of the table.
     fn read(&mut self, reader: &mut dyn Reader) -> Result<NetTable> {
         let (began, mut changes) = (Instant::now(), Vec::new());
-        loop {
-            let read = reader.read(ROWS_PER_READ, &mut |_, rows| {
-                for n in 0..rows.len() {
-                    let row: Row =
-                        (0..self.table.columns.len()).map(|column| rows.value(n, column).into_owned()).collect();
-                    changes.push((self.table.key.iter().map(|index| row[*index].clone()).collect(), Net::Insert(row)));
-                }
-                Ok(())
-            })?;
-            if read == 0 || changes.len() >= MAX_ROWS || began.elapsed() >= STEP_DURATION {
-                self.rows_read += changes.len() as u64;
-                return Ok(NetTable { changes, ..NetTable::default() });
+        reader.read_while(&mut |rows| {
+            for n in 0..rows.len() {
+                let row: Row = (0..self.table.columns.len()).map(|column| rows.value(n, column).into_owned()).collect();
+                changes.push((self.table.key.iter().map(|index| row[*index].clone()).collect(), Net::Insert(row)));
             }
-        }
+            changes.len() < MAX_ROWS && began.elapsed() < STEP_DURATION
+        })?;
+        self.rows_read += changes.len() as u64;
+        Ok(NetTable { changes, ..NetTable::default() })
     }
 
     /// Applies the mismatch policy. Returns false if it has widened a column, in which case the
@@ -160,7 +155,7 @@ impl Shadow {
         } else if self.resolve_mismatches(sink, rejects, &mut rows)? {
             let Connection { session, target, .. } = sink.connection();
             let (table, job) = (&self.table, RowsJob::take(&self.table, &mut rows));
-            reject_failed_rows(session, target, table, rejects, self.on_mismatch, self.version, &|| {
+            reject_failed_rows(sink.connection(), table, rejects, self.on_mismatch, self.version, &|| {
                 Ok(job.register(session))
             })?;
             let (_handle, from) = job.register(session);
@@ -261,20 +256,9 @@ impl Shadow {
     }
 
     fn checksum(&self, session: &Session, rows: &Sql) -> Result<Checksum> {
-        let shown = self.table.output_columns().into_iter().enumerate();
-        let values = shown.map(|(n, (_, data_type))| sql!("c{n}::{data_type}")).joined(", ");
-        let sums = sql!(
-            "SELECT count(*) || ' ' || ifnull(sum(hash({values})), 0) FROM (FROM {rows}) AS t({})",
-            self.positional_names()
-        );
-        let sums = session.value(&sums)?.unwrap_or_default();
-        let checksum =
-            sums.split_once(' ').and_then(|(rows, hashes)| Some(Checksum(rows.parse().ok()?, hashes.parse().ok()?)));
-        checksum.ok_or_else(|| Error::source(format!("\"{sums}\" is not a checksum")))
-    }
-
-    /// Returns `c0, c1, ...` for the table's columns.
-    fn positional_names(&self) -> Sql {
-        (0..self.table.output_columns().len()).map(|n| sql!("c{n}")).joined(", ")
+        let sums = session.query(&digest(&self.table, rows))?.concat();
+        // The sum over no rows is NULL.
+        let number = |index: usize| sums[index].as_deref().unwrap_or("0").parse().map_err(Error::source);
+        Ok(Checksum(number(0)?, number(1)?))
     }
 }

@@ -36,14 +36,10 @@ impl TableProfile {
 
     fn apply(&mut self, change: &RowChange) {
         for (index, column) in self.columns.iter_mut().enumerate() {
-            let (added, removes) = match change {
-                RowChange::Insert(row) => (row.get(index), false),
-                RowChange::Delete(_) => (None, true),
-                RowChange::Update { new, .. } => (new[index].as_ref(), new[index].is_some()),
-            };
-            self.may_be_repaired |=
-                removes && !column.is_lossless() && !matches!(column.column_type(), ColumnType::Vector(_));
-            added.into_iter().for_each(|value| column.add(value));
+            self.may_be_repaired |= change.removes(index)
+                && !column.is_lossless()
+                && !matches!(column.column_type(), ColumnType::Vector(_));
+            change.new_value(index).into_iter().for_each(|value| column.add(value));
         }
     }
 

@@ -69,12 +69,7 @@ impl CombinedViews {
     pub fn open(sessions: &Arc<Sessions>, target: Target) -> Result<CombinedViews> {
         let names = sessions.lease()?.with_lakes_paused(|session| {
             session.run(&sql!("CREATE SCHEMA IF NOT EXISTS {}", target.schema_name()))?;
-            session.query(&sql!(
-                "SELECT view_name FROM duckdb_views() WHERE database_name = {} AND lower(schema_name) = lower({}) \
-                 AND comment = '{MARK}'",
-                literal(&target.catalog),
-                literal(&target.schema)
-            ))
+            session.query(&sql!("SELECT view_name FROM {} WHERE comment = '{MARK}'", target.listing("views")))
         })?;
         let views = names.into_iter().flatten().flatten().map(|name| (name.to_ascii_lowercase(), String::new()));
         let sessions = Arc::downgrade(sessions);

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use maniac_disk::os::thread_cpu_time;
 use maniac_disk::threads;
-use maniac_host::busy;
+use maniac_host::drop_unless_exiting;
 use maniac_host::sessions::{Lease, Sessions};
 use maniac_model::error::{Error, Result};
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -215,10 +215,7 @@ impl Queue {
                 state.wake(id);
             }
         }
-        match busy() {
-            Some(_busy) => drop(session),
-            None => std::mem::forget(session),
-        }
+        drop_unless_exiting(session);
     }
 
     fn watch(&self) {

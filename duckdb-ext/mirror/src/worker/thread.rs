@@ -438,7 +438,7 @@ impl Worker {
         let (count, stats) = outcome?;
         self.has_idle_work = true;
         let (has_more, commits) = (has_more || count < commits.len(), &commits[..count]);
-        let (last, time_ms) = commits.last().map_or((Version(0), 0), |commit| (commit.version, commit.time_ms));
+        let last = commits.last().map_or(Version(0), |commit| commit.version);
         tracing::trace!(version = last.0, commits = count, rows = stats.rows, "batch applied");
         if !has_more {
             self.scheduler.record_seen(head.max(last));
@@ -466,7 +466,6 @@ impl Worker {
                 report.views = views;
             }
             report.applied = last;
-            report.applied_time_ms = time_ms;
             report.complete = if has_more { last } else { head.max(last) };
             report.record_batch(commits.iter().map(|commit| commit.transactions).sum(), stats);
             report.record_success(if has_more { State::CatchingUp } else { State::Streaming });

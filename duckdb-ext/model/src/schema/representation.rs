@@ -10,8 +10,6 @@ use super::time_format::TimeFormat;
 use crate::error::Result;
 use crate::source::{BorrowedValue as Value, Reader};
 
-const ROWS_PER_READ: usize = 2048;
-
 /// The largest power of ten that a double represents exactly.
 const MAX_EXACT_SCALE: u8 = 22;
 
@@ -110,17 +108,13 @@ impl ColumnProfile {
     /// # Errors
     /// Fails if a page cannot be read.
     pub fn add_all(profiles: &mut [ColumnProfile], reader: &mut dyn Reader) -> Result<()> {
-        let mut count = 1;
-        while count > 0 && profiles.iter().any(|profile| profile.representation().is_some()) {
-            count = reader.read(ROWS_PER_READ, &mut |_, rows| {
-                for (index, profile) in profiles.iter_mut().enumerate() {
-                    let values = rows.column(index);
-                    (0..rows.len()).for_each(|row| profile.add(&values.value(row)));
-                }
-                Ok(())
-            })?;
-        }
-        Ok(())
+        reader.read_while(&mut |rows| {
+            for (index, profile) in profiles.iter_mut().enumerate() {
+                let values = rows.column(index);
+                (0..rows.len()).for_each(|row| profile.add(&values.value(row)));
+            }
+            profiles.iter().any(|profile| profile.representation().is_some())
+        })
     }
 
     /// Returns true if the values can be recovered with their spelling.

@@ -19,8 +19,6 @@ use super::{ColumnType, MirrorColumn, MirrorTable, OnMismatch};
 use crate::error::Result;
 use crate::source::{BorrowedValue as Value, Reader};
 
-const ROWS_PER_READ: usize = 2048;
-
 /// The number of integer digits in a DECIMAL that replaces a BIGINT.
 const BIGINT_DIGITS: u32 = 19;
 
@@ -89,18 +87,12 @@ impl ValueProfile {
     /// # Errors
     /// Fails if a page cannot be read.
     pub fn count_all(profiles: &mut [ValueProfile], reader: &mut dyn Reader) -> Result<()> {
-        while !profiles.iter().all(ValueProfile::is_decided) {
-            let read = reader.read(ROWS_PER_READ, &mut |_, rows| {
-                for (column, profile) in profiles.iter_mut().enumerate().filter(|(_, profile)| !profile.is_decided()) {
-                    (0..rows.len()).for_each(|row| profile.count(&rows.value(row, column)));
-                }
-                Ok(())
-            })?;
-            if read == 0 {
-                break;
+        reader.read_while(&mut |rows| {
+            for (column, profile) in profiles.iter_mut().enumerate().filter(|(_, profile)| !profile.is_decided()) {
+                (0..rows.len()).for_each(|row| profile.count(&rows.value(row, column)));
             }
-        }
-        Ok(())
+            !profiles.iter().all(ValueProfile::is_decided)
+        })
     }
 
     /// Returns the type of a column that has these values and no declared type.

@@ -74,6 +74,34 @@ pub enum RowChange {
 }
 
 impl RowChange {
+    /// Returns the value that the change writes to a column, if it writes one.
+    #[inline]
+    pub fn new_value(&self, index: usize) -> Option<&Value> {
+        match self {
+            RowChange::Insert(row) => row.get(index),
+            RowChange::Update { new, .. } => new.get(index)?.as_ref(),
+            RowChange::Delete(_) => None,
+        }
+    }
+
+    /// Returns a column's value before the change, if the change has it.
+    #[inline]
+    pub fn old_value(&self, index: usize) -> Option<&Value> {
+        match self {
+            RowChange::Insert(_) => None,
+            RowChange::Update { old, .. } | RowChange::Delete(old) => old.get(index)?.as_ref(),
+        }
+    }
+
+    /// Returns true if the change deletes or overwrites a column's value.
+    pub fn removes(&self, index: usize) -> bool {
+        match self {
+            RowChange::Insert(_) => false,
+            RowChange::Update { .. } => self.new_value(index).is_some(),
+            RowChange::Delete(_) => true,
+        }
+    }
+
     fn memory(&self) -> usize {
         // A text or a blob is an allocation of its own.
         const ALLOCATION: usize = 16;
@@ -152,6 +180,11 @@ impl Commit {
     /// Returns the names of all tables whose rows have changed, decoded or not.
     pub fn changed_tables(&self) -> impl Iterator<Item = &String> {
         self.tables.iter().map(|changes| &changes.table).chain(self.unfollowed())
+    }
+
+    /// Returns the decoded changes of one table.
+    pub fn rows_of<'c>(&'c self, table: &'c str) -> impl Iterator<Item = &'c RowChange> {
+        self.tables.iter().filter(move |changes| changes.table == table).flat_map(|changes| &changes.rows)
     }
 
     /// Discards a table's row changes, if it has any, and adds the table to `left_out`.
@@ -272,6 +305,24 @@ pub trait Reader: Send {
     /// # Errors
     /// Fails if a page cannot be read, or if `each` fails.
     fn read(&mut self, limit: usize, each: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>) -> Result<usize>;
+
+    /// Passes blocks to `each` until it returns false, or until the end. A few more blocks may
+    /// follow the one for which it has returned false, so no row is skipped.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read.
+    fn read_while(&mut self, each: &mut dyn FnMut(&RowsView<'_>) -> bool) -> Result<()> {
+        const ROWS_PER_READ: usize = 2048;
+        let mut continues = true;
+        while continues {
+            let count = self.read(ROWS_PER_READ, &mut |_, rows| {
+                continues &= each(rows);
+                Ok(())
+            })?;
+            continues &= count > 0;
+        }
+        Ok(())
+    }
 }
 
 /// One branch of a store. Methods may be called from several threads, and never change the branch.

@@ -74,7 +74,7 @@ impl Forks {
         let first = table.key_columns().next().filter(|first| first.column_type == ColumnType::BigInt);
         let (first, name) = (first.map(|first| ident(&first.name)), target.table(&table.name));
         let number = |sql: &Sql| -> Result<Option<i64>> { Ok(session.value(sql)?.and_then(|text| text.parse().ok())) };
-        let number_of_rows = number(&sql!("SELECT count(*)::VARCHAR FROM {name}"))?.unwrap_or(0);
+        let rows = session.count(&name)?;
         let (bound, within) = match first {
             None => (i64::MAX, Sql::new("true")),
             Some(first) => {
@@ -87,7 +87,7 @@ impl Forks {
         // overlay may still refer to the old number.
         let unused = sql!("SELECT greatest(max(number) + 1, epoch_us(now()))::VARCHAR FROM {list}");
         let unused = number(&unused)?.unwrap_or_default();
-        let fork = Fork { schema: target.schema.clone(), number: unused, rows: number_of_rows as u64 };
+        let fork = Fork { schema: target.schema.clone(), number: unused, rows };
         session.run(&sql!(
             "INSERT INTO {list} VALUES ({}, {}, {}, {bound})",
             fork.number,

@@ -45,20 +45,14 @@ pub fn fsst_columns(
         return Ok(Vec::new());
     }
     let mut samples = vec![Sample::default(); indexes.len()];
-    let mut reader = scan.sample().reader(&indexes);
-    let mut rows = 0;
-    while rows < SAMPLE_ROWS {
-        let read = reader.read(SAMPLE_ROWS - rows, &mut |_, rows| {
-            for (index, sample) in samples.iter_mut().enumerate() {
-                (0..rows.len()).for_each(|row| sample.add(&rows.value(row, index)));
-            }
-            Ok(())
-        })?;
-        if read == 0 {
-            break;
+    let mut count = 0;
+    scan.sample().reader(&indexes).read_while(&mut |rows| {
+        for (index, sample) in samples.iter_mut().enumerate() {
+            (0..rows.len()).for_each(|row| sample.add(&rows.value(row, index)));
         }
-        rows += read;
-    }
+        count += rows.len();
+        count < SAMPLE_ROWS
+    })?;
     Ok(indexes
         .into_iter()
         .zip(&samples)

@@ -3,7 +3,7 @@
 use crate::{Connection, Wal};
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
-use maniac_model::sql::{ident, literal, literals, sql};
+use maniac_model::sql::{ident, literals, sql};
 
 const PREFIX: &str = "_maniac_secondary_";
 
@@ -39,10 +39,8 @@ pub fn remove(connection: &Connection, table: &MirrorTable) -> Result<()> {
 pub fn drop_untrusted(connection: &Connection, view_tables: &[String]) -> Result<Vec<String>> {
     let Connection { session, target, .. } = connection;
     let query = sql!(
-        "SELECT index_name FROM duckdb_indexes() WHERE database_name = {} AND lower(schema_name) = lower({}) \
-         AND (starts_with(index_name, '{PREFIX}') OR list_contains([{}], table_name))",
-        literal(&target.catalog),
-        literal(&target.schema),
+        "SELECT index_name FROM {} WHERE starts_with(index_name, '{PREFIX}') OR list_contains([{}], table_name)",
+        target.listing("indexes"),
         literals(view_tables)
     );
     let rows = session.with_lakes_paused(|session| session.query(&query))?;

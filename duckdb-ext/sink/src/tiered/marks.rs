@@ -38,9 +38,7 @@ pub fn write(
     delta::add_keys(connection, hot, marks, &changes.keys(|_| true), (ColumnType::BigInt, at.0 as i64), "")?;
     // The number of deleted rows is not checked, because some rows exist only in the lake.
     let gone = changes.keys(Net::was_there);
-    if !gone.is_empty() {
-        upsert::delete(connection, hot, &gone)?;
-    }
+    upsert::delete_by(connection, hot, upsert::Search::Statistics, &gone)?;
     match &changes.mapped {
         Some(rows) => {
             connection.session.run(&sql!("INSERT INTO {} FROM {rows}", connection.target.table(&hot.name)))?;

@@ -21,7 +21,6 @@ use crate::key_filter::KeyFilter;
 use crate::ranges::Ranges;
 use crate::tiered::{LakeInventory, LakeTable, READ_FILTER, TieringKey, time_position, time_within};
 use crate::{Connection, Target};
-use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, STATE_TABLE, Step, TIERS_TABLE, typed_literal};
 use maniac_model::source::Value;
@@ -157,7 +156,8 @@ impl MergedTable {
             return self.evict(connection, table, &self.ranges.clone(), changed);
         }
         // Recreate the delta, because DELETE would not free space.
-        let (delta, filter) = (connection.target.table(&self.delta()), filter_of(&connection.session, changed));
+        let (delta, filter) =
+            (connection.target.table(&self.delta()), KeyFilter::of_numbers(&connection.session, changed.to_vec()));
         let kept = filter.as_ref().map_or(Sql::new("false"), |filter| filter.condition(&ident(&self.key)));
         connection.session.run(&sql!("CREATE OR REPLACE TABLE {delta} AS FROM {delta} WHERE {kept}")).map(drop)
     }
@@ -178,7 +178,7 @@ impl MergedTable {
         }
         let (hot, delta, key) = (target.table(&self.hot()), target.table(&self.delta()), ident(&self.key));
         let changed: Vec<i64> = changed.iter().copied().filter(|key| ranges.contains(*key)).collect();
-        if let Some(filter) = filter_of(session, &changed) {
+        if let Some(filter) = KeyFilter::of_numbers(session, changed.clone()) {
             let keys: Vec<[Value; 1]> = changed.iter().map(|key| [Value::Integer(*key)]).collect();
             let keys: Vec<&[Value]> = keys.iter().map(|key| &key[..]).collect();
             delta::hide(connection, table, &self.delta(), &keys)?;
@@ -318,10 +318,4 @@ impl MarkedKey {
             None => sql!("{}", ranges.contains(0)),
         }
     }
-}
-
-/// Returns `None` if there are no keys.
-fn filter_of(session: &Session, keys: &[i64]) -> Option<KeyFilter> {
-    let keys: Vec<[Value; 1]> = keys.iter().map(|key| [Value::Integer(*key)]).collect();
-    KeyFilter::new(session, &keys.iter().map(|key| &key[..]).collect::<Vec<_>>())
 }

@@ -479,11 +479,11 @@ impl Tier for TieredSink {
         merged.ranges = Ranges::default().complement();
         let fetched = merged.fetch(connection, &self.link.lake, &lake.old.clone().unwrap_or_default().complement())?;
         let there = sql!("{} AT (VERSION => {})", self.link.lake.table(&lake.table.name), inventory.snapshot);
-        let rows = connection.session.value(&sql!("SELECT count(*)::VARCHAR FROM {there}"))?;
+        let rows = connection.session.count(&there)?;
         self.native.filled(&hot, fetched)?;
         self.recent.forget(&table.name);
         self.create_view(&table.name, Some(&table.source), merged)?;
-        Ok(rows.and_then(|rows| rows.parse().ok()).or(Some(0)))
+        Ok(Some(rows))
     }
 
     fn has_unchecked_loss(&self) -> bool {

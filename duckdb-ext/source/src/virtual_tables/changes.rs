@@ -189,13 +189,7 @@ fn candidates(
 /// Returns a shadow table's changes, each with the integer key in its first column.
 fn changes_of<'c>(shadows: &'c [TableChanges], shadow: &'c Arc<Table>) -> impl Iterator<Item = (i64, &'c RowChange)> {
     let rows = shadows.iter().filter(|changes| changes.table == shadow.name).flat_map(|changes| &changes.rows);
-    rows.filter_map(|change| {
-        let key = match change {
-            RowChange::Insert(row) => row.first(),
-            RowChange::Delete(old) | RowChange::Update { old, .. } => old.first()?.as_ref(),
-        };
-        Some((key?.as_integer()?, change))
-    })
+    rows.filter_map(|change| Some((change.old_value(0).or(change.new_value(0))?.as_integer()?, change)))
 }
 
 fn may_differ(chunk: &RowChange, slot: &Slot, index: usize) -> bool {
