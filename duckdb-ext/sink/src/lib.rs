@@ -71,5 +71,5 @@ pub use rows_job::RowsJob;
 pub use schema_pin::SchemaPin;
 pub use target::Target;
 pub use tiered::PROBE;
-pub use traits::{Batch, Drift, Forking, Maintain, RowWriter, SchemaWriter, Sink, Tier, Transactional, versions};
+pub use traits::{Batch, Drift, Maintain, RowWriter, SchemaWriter, Sink, Tier, Transactional, versions};
 pub use wal::Wal;

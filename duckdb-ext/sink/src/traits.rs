@@ -2,7 +2,7 @@
 //!
 //! Every sink implements four traits, each of which extends the previous one: [`SchemaWriter`],
 //! [`RowWriter`], [`Transactional`] and [`Sink`]. Code that runs inside its caller's transaction
-//! takes a `RowWriter`. [`Maintain`], [`Forking`] and [`Tier`] are optional.
+//! takes a `RowWriter`. [`Maintain`] and [`Tier`] are optional.
 //!
 //! ```text
 //!   prepare ── begin ── alter, create_table, fill, write ── advance ── end
@@ -18,7 +18,7 @@ use super::state::VersionChange;
 use super::upsert::Outcome;
 use super::{Capabilities, Connection, Fork, MaintenanceRequest, MaintenanceSettings, StepReport, Target};
 use maniac_host::sessions::Lease;
-use maniac_model::error::{Error, Result};
+use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::source::{Commit, Source, TableScan};
 use maniac_model::sql::Sql;
@@ -27,8 +27,6 @@ use maniac_model::sql::Sql;
 pub struct Batch<'b> {
     /// The source's commits, in version order.
     pub commits: &'b [Commit],
-    /// The net changes by source table name. Empty if the batch changes the schema.
-    pub rows: &'b [(String, NetTable)],
     /// The mirror's tables before the batch.
     pub tables: &'b Tables,
     /// Estimates how many rows of a table materialized views will look up by key.
@@ -156,7 +154,7 @@ pub trait Transactional: RowWriter {
 
 /// The storage of one mirror, used by one thread at a time.
 ///
-/// Its own methods are called between transactions.
+/// `fork` and `create_overlay` run in the caller's transaction, and the others between transactions.
 ///
 /// # Errors
 /// Methods fail if DuckDB rejects a statement, or if another applier has taken over the mirror.
@@ -188,9 +186,7 @@ pub trait Sink: Transactional {
 
     /// Returns the parts of the mirror that other clients have invalidated. The sink may limit how
     /// often it checks, and returns no drift in between.
-    fn find_drift(&mut self, _tables: &Tables, _version: Version) -> Result<Drift> {
-        Ok(Drift::default())
-    }
+    fn find_drift(&mut self, tables: &Tables, version: Version) -> Result<Drift>;
 
     /// Returns the maintenance interface, or `None` if the sink needs no maintenance.
     fn maintenance(&self) -> Option<&dyn Maintain> {
@@ -202,11 +198,13 @@ pub trait Sink: Transactional {
         None
     }
 
-    /// Returns the interface for sharing tables, or an input error if the sink has none.
-    fn forking(&mut self) -> Result<&mut dyn Forking> {
-        let mirror = self.target().display_name();
-        Err(Error::input(format!("{mirror} cannot share tables with another mirror")))
-    }
+    /// Preserves the current rows of a table for the mirror in the schema `reader`. The fork is
+    /// kept while that mirror uses it, and at least until `guard` is dropped. A tiered mirror
+    /// refuses this with an input error.
+    fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork>;
+
+    /// Creates `table` as a writable overlay that starts with the rows of `fork`.
+    fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()>;
 
     /// Returns the tiering interface, or `None` unless the sink is a hot tier.
     fn tier(&self) -> Option<&dyn Tier> {
@@ -235,19 +233,6 @@ pub trait Maintain {
         tables: (&Tables, &[String]),
         version: Version,
     ) -> Result<Vec<StepReport>>;
-}
-
-/// Shares tables between the mirrors of two branches, inside the caller's transaction.
-///
-/// # Errors
-/// Methods fail if DuckDB rejects a statement. A tiered mirror refuses `fork` with an input error.
-pub trait Forking {
-    /// Preserves the current rows of a table for the mirror in the schema `reader`. The fork is
-    /// kept while that mirror uses it, and at least until `guard` is dropped.
-    fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork>;
-
-    /// Creates `table` as a writable overlay that starts with the rows of `fork`.
-    fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()>;
 }
 
 /// Moves rows between the hot tier and the lake.

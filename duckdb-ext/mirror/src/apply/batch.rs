@@ -57,7 +57,7 @@ pub fn prepare(
         let others = others.filter_map(|(source, net)| Some((&state.tables[state.tables.position(source)?], net)));
         others.filter(|(other, _)| state.views.joins_by_key(&other.name, table)).map(|(_, net)| net.changes.len()).sum()
     };
-    let batch = Batch { commits, rows, tables: &state.tables, view_lookups: &view_lookups };
+    let batch = Batch { commits, tables: &state.tables, view_lookups: &view_lookups };
     sink.prepare(&batch)
 }
 

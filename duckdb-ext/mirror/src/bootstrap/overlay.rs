@@ -57,7 +57,7 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
     let forked = applier.transaction(|cx| {
         state::write_version(cx.sink.connection(), cx.state.version)?;
         let forked = tables.iter().cloned().map(|table| {
-            let fork = cx.sink.forking()?.fork(&table, reader, &pin)?;
+            let fork = cx.sink.fork(&table, reader, &pin)?;
             Ok((table, fork))
         });
         let forked = forked.collect::<Result<Vec<_>>>()?;
@@ -152,7 +152,7 @@ impl Overlay {
         let (mut count, mut gone) = (fork.rows + changes.inserted() as u64, changes.deleted() as u64);
         let table = tables.table(index);
         (table.columns, table.projection) = (base.columns.clone(), base.projection.clone());
-        sink.forking()?.create_overlay(fork, table)?;
+        sink.create_overlay(fork, table)?;
         let handle = transform(sink.connection(), table, rejects, &mut changes, forked.on_mismatch, self.at())?;
         if sink.write(table, &changes)? != Outcome::Applied {
             return sink.drop_table(&table.name, false).map(|()| None);

@@ -45,7 +45,6 @@ pub struct ViewConfig {
     /// The view's SQL.
     pub query: String,
     /// The interval between full refreshes, such as `1 minute`, or `always`.
-    #[serde(skip_serializing_if = "is_default")]
     pub refresh: Option<String>,
     /// True if the view is recomputed in the background, and never in the mirror's transaction.
     #[serde(skip_serializing_if = "is_default")]
@@ -60,22 +59,16 @@ pub struct ViewConfig {
 #[serde(deny_unknown_fields, default)]
 pub struct MirrorSection {
     /// The branch to mirror.
-    #[serde(skip_serializing_if = "is_default")]
     pub branch: Option<ConfigValue<String>>,
     /// The mirror of another branch whose tables this one starts from.
-    #[serde(skip_serializing_if = "is_default")]
     pub base_mirror: Option<ConfigValue<String>>,
     /// The path of the store's encryption key.
-    #[serde(skip_serializing_if = "is_default")]
     pub keyfile: Option<ConfigValue<String>>,
     /// The target schema, which is also the mirror's name.
-    #[serde(skip_serializing_if = "is_default")]
     pub schema: Option<ConfigValue<String>>,
     /// The DuckDB database for native tables.
-    #[serde(skip_serializing_if = "is_default")]
     pub database: Option<ConfigValue<String>>,
     /// The attached DuckLake.
-    #[serde(skip_serializing_if = "is_default")]
     pub lake: Option<ConfigValue<String>>,
     /// Names or patterns of the tables to mirror. Empty means all.
     #[serde(skip_serializing_if = "is_default")]
@@ -84,7 +77,6 @@ pub struct MirrorSection {
     #[serde(skip_serializing_if = "is_default")]
     pub exclude_tables: Vec<ConfigValue<String>>,
     /// The policy for values that do not fit their column's type.
-    #[serde(skip_serializing_if = "is_default")]
     pub on_mismatch: Option<ConfigValue<OnMismatch>>,
 }
 
@@ -93,13 +85,10 @@ pub struct MirrorSection {
 #[serde(deny_unknown_fields, default)]
 pub struct Ingestion {
     /// Whether transactions accumulate between batches.
-    #[serde(skip_serializing_if = "is_default")]
     pub mode: Option<ConfigValue<Mode>>,
     /// The maximum number of transactions per batch.
-    #[serde(skip_serializing_if = "is_default")]
     pub batch_size: Option<ConfigValue<u32>>,
     /// The time between batches.
-    #[serde(skip_serializing_if = "is_default")]
     pub batch_interval: Option<ConfigValue<String>>,
 }
 
@@ -135,16 +124,12 @@ impl Mode {
 #[serde(deny_unknown_fields, default)]
 pub struct Maintenance {
     /// The time between maintenance runs. Zero disables them.
-    #[serde(skip_serializing_if = "is_default")]
     pub maintenance_interval: Option<ConfigValue<String>>,
     /// How long lake snapshots are kept.
-    #[serde(skip_serializing_if = "is_default")]
     pub snapshot_retention: Option<ConfigValue<String>>,
     /// The age up to which all snapshots are kept.
-    #[serde(skip_serializing_if = "is_default")]
     pub thin_after: Option<ConfigValue<String>>,
     /// Whether the mirror publishes its tables to Iceberg.
-    #[serde(skip_serializing_if = "is_default")]
     pub iceberg: Option<ConfigValue<bool>>,
 }
 
@@ -153,28 +138,20 @@ pub struct Maintenance {
 #[serde(deny_unknown_fields, default)]
 pub struct Tiers {
     /// How long rows stay in native tables.
-    #[serde(skip_serializing_if = "is_default")]
     pub hot_for: Option<ConfigValue<String>>,
     /// The age at which files move to `cold_path`.
-    #[serde(skip_serializing_if = "is_default")]
     pub cold_after: Option<ConfigValue<String>>,
     /// The URL or absolute path of cold storage.
-    #[serde(skip_serializing_if = "is_default")]
     pub cold_path: Option<ConfigValue<String>>,
     /// The number of changed rows that triggers a flush to the lake.
-    #[serde(skip_serializing_if = "is_default")]
     pub flush_rows: Option<ConfigValue<u32>>,
     /// The time after which changed rows are flushed.
-    #[serde(skip_serializing_if = "is_default")]
     pub flush_interval: Option<ConfigValue<String>>,
     /// The percentage of changed rows that triggers compaction.
-    #[serde(skip_serializing_if = "is_default")]
     pub dirty_percent: Option<ConfigValue<u32>>,
     /// The half-life of access counts. Without it, accesses are not counted.
-    #[serde(skip_serializing_if = "is_default")]
     pub temperature_half_life: Option<ConfigValue<String>>,
     /// The maximum number of rows that are kept hot for their temperature.
-    #[serde(skip_serializing_if = "is_default")]
     pub temperature_rows: Option<ConfigValue<u32>>,
     /// The weights of frequency, recency and size.
     #[serde(skip_serializing_if = "is_default")]
@@ -192,13 +169,10 @@ pub struct Tiers {
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
     /// An upper bound for DuckDB's `memory_limit`.
-    #[serde(skip_serializing_if = "is_default")]
     pub memory_limit: Option<ConfigValue<String>>,
     /// An upper bound for DuckDB's `threads`.
-    #[serde(skip_serializing_if = "is_default")]
     pub threads: Option<ConfigValue<u32>>,
     /// DuckDB's `temp_directory`.
-    #[serde(skip_serializing_if = "is_default")]
     pub temp_directory: Option<ConfigValue<String>>,
 }
 
@@ -264,30 +238,21 @@ impl Tiers {
     /// Fails like [`Config::parameters`].
     pub fn parameters(&self) -> KeyResult<Parameters> {
         let mut found = Vec::new();
-        let Tiers {
-            hot_for,
-            cold_after,
-            cold_path,
-            flush_interval,
-            temperature_half_life,
-            flush_rows,
-            dirty_percent,
-            temperature_rows,
-            ..
-        } = self;
         let texts = [
-            ("hot_for", hot_for),
-            ("cold_after", cold_after),
-            ("cold_path", cold_path),
-            ("flush_interval", flush_interval),
-            ("temperature_half_life", temperature_half_life),
+            ("hot_for", &self.hot_for),
+            ("cold_after", &self.cold_after),
+            ("cold_path", &self.cold_path),
+            ("flush_interval", &self.flush_interval),
+            ("temperature_half_life", &self.temperature_half_life),
         ];
         for (name, value) in texts {
             found.extend(resolved("tiers", name, value)?.map(|text| (name, Field::Text(text))));
         }
-        for (name, value) in
-            [("flush_rows", flush_rows), ("dirty_percent", dirty_percent), ("temperature_rows", temperature_rows)]
-        {
+        for (name, value) in [
+            ("flush_rows", &self.flush_rows),
+            ("dirty_percent", &self.dirty_percent),
+            ("temperature_rows", &self.temperature_rows),
+        ] {
             found.extend(resolved("tiers", name, value)?.map(|number| (name, Field::Integer(number.into()))));
         }
         let texts = |pairs: &Pairs| {

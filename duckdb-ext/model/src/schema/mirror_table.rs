@@ -242,8 +242,8 @@ impl MirrorTable {
     }
 }
 
-/// The names in use in a mirror's schema.
-pub fn names_of(tables: &[MirrorTable]) -> Names {
+/// Returns the names that are in use in a mirror without tables.
+pub fn metadata_names() -> Names {
     let mut names = Names::default();
     for name in [
         STATE_TABLE,
@@ -257,10 +257,7 @@ pub fn names_of(tables: &[MirrorTable]) -> Names {
         TIERS_TABLE,
         BACKUP_TABLE,
         RENAMES_TABLE,
-    ]
-    .into_iter()
-    .chain(tables.iter().map(|table| table.name.as_str()))
-    {
+    ] {
         names.claim(name);
     }
     names

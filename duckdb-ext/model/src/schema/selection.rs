@@ -2,7 +2,7 @@
 
 /// Patterns of table names, `*` for any characters and `?` for one; letters match without case, as
 /// in SQLite. No pattern in `tables` means all tables.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, serde::Deserialize)]
 pub struct Selection {
     /// The patterns to include.
     pub tables: Vec<String>,
@@ -35,11 +35,7 @@ impl Selection {
 
     /// Parses the output of `to_text`.
     pub fn from_text(text: &str) -> Option<Selection> {
-        let value: serde_json::Value = serde_json::from_str(text).ok()?;
-        let list = |name: &str| -> Option<Vec<String>> {
-            value.get(name)?.as_array()?.iter().map(|item| item.as_str().map(str::to_string)).collect()
-        };
-        Some(Selection { tables: list("tables")?, exclude: list("exclude")? })
+        serde_json::from_str(text).ok()
     }
 }
 

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::{MirrorTable, Names, names_of};
+use super::mirror_table::metadata_names;
+use super::{MirrorTable, Names};
 
 /// A copy-on-write set of tables. They are unordered, and a removal may change the indexes of
 /// others.
@@ -21,7 +22,7 @@ struct Inner {
 
 impl Default for Tables {
     fn default() -> Tables {
-        Tables(Arc::new(Inner { list: Vec::new(), indexes: HashMap::new(), names: names_of(&[]) }))
+        Tables(Arc::new(Inner { list: Vec::new(), indexes: HashMap::new(), names: metadata_names() }))
     }
 }
 

@@ -16,7 +16,7 @@ use crate::netting::{Net, NetTable};
 use crate::ranges::{Ranges, rowid};
 use crate::state::{self, VersionChange};
 use crate::tiered::TierLink;
-use crate::traits::{Forking, Maintain, RowWriter, SchemaWriter, Sink, Transactional};
+use crate::traits::{Maintain, RowWriter, SchemaWriter, Sink, Transactional};
 use crate::upsert::{self, Outcome, Search};
 use crate::{Batch, Capabilities, Connection, Costs, Drift, Fork, MaintenanceRequest, MaintenanceSettings, StepReport};
 use maniac_host::sessions::Lease;
@@ -257,8 +257,12 @@ impl Sink for DuckLakeSink {
         Some(self)
     }
 
-    fn forking(&mut self) -> Result<&mut dyn Forking> {
-        Ok(self)
+    fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork> {
+        self.shared.forks.add(&self.lake.connection, table, reader, guard)
+    }
+
+    fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
+        self.shared.overlays.add(&self.lake.connection, table, fork)
     }
 }
 
@@ -279,16 +283,6 @@ impl Maintain for DuckLakeSink {
             stored.take(&overlay.source);
         }
         maintenance::run(&mut self.lake, &mut self.maintenance, request, settings, (&stored, &others), version)
-    }
-}
-
-impl Forking for DuckLakeSink {
-    fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork> {
-        self.shared.forks.add(&self.lake.connection, table, reader, guard)
-    }
-
-    fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
-        self.shared.overlays.add(&self.lake.connection, table, fork)
     }
 }
 

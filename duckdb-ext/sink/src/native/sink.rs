@@ -11,7 +11,7 @@ use super::triggers::Triggers;
 use crate::forking::{SharedTables, catalog_fingerprint};
 use crate::netting::NetTable;
 use crate::state::{self, VersionChange};
-use crate::traits::{Forking, RowWriter, SchemaWriter, Sink, Transactional};
+use crate::traits::{RowWriter, SchemaWriter, Sink, Transactional};
 use crate::upsert::{self, Outcome};
 use crate::{Batch, Capabilities, Connection, Costs, Drift, Fork};
 use maniac_host::sessions::Lease;
@@ -233,12 +233,6 @@ impl Sink for NativeSink {
         Ok(tables)
     }
 
-    fn forking(&mut self) -> Result<&mut dyn Forking> {
-        Ok(self)
-    }
-}
-
-impl Forking for NativeSink {
     fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork> {
         self.state.shared.forks.add(&self.connection, table, reader, guard)
     }

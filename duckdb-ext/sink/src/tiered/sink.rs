@@ -15,7 +15,7 @@ use crate::plain_keys::{changes_plain_keys, has_plain_keys};
 use crate::ranges::{Ranges, rowid};
 use crate::state::VersionChange;
 use crate::tiered::{LakeInventory, LakeTable, ReadCounter, TierLink, TieringKey};
-use crate::traits::{Forking, RowWriter, SchemaWriter, Sink, Tier, Transactional};
+use crate::traits::{RowWriter, SchemaWriter, Sink, Tier, Transactional};
 use crate::upsert::{Outcome, Search};
 use crate::{Batch, Capabilities, Connection, Drift, Fork, delta};
 use maniac_host::Handle;
@@ -436,8 +436,12 @@ impl Sink for TieredSink {
         Ok(drift)
     }
 
-    fn forking(&mut self) -> Result<&mut dyn Forking> {
-        Ok(self)
+    fn fork(&mut self, _: &MirrorTable, _: &str, _: &Arc<()>) -> Result<Fork> {
+        Err(Error::input("base_mirror := ... can't name a tiered mirror: omit base_mirror to copy the tables"))
+    }
+
+    fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
+        self.native.create_overlay(fork, table)
     }
 
     fn tier(&self) -> Option<&dyn Tier> {
@@ -446,16 +450,6 @@ impl Sink for TieredSink {
 
     fn tier_mut(&mut self) -> Option<&mut dyn Tier> {
         Some(self)
-    }
-}
-
-impl Forking for TieredSink {
-    fn fork(&mut self, _: &MirrorTable, _: &str, _: &Arc<()>) -> Result<Fork> {
-        Err(Error::input("base_mirror := ... can't name a tiered mirror: omit base_mirror to copy the tables"))
-    }
-
-    fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
-        self.native.create_overlay(fork, table)
     }
 }
 
