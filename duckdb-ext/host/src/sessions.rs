@@ -9,8 +9,7 @@ use dashmap::DashMap;
 use maniac_disk::threads;
 use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use super::exit::drop_unless_exiting;
-use crate::{Activity, Busy, CatalogCache, Session, busy};
+use crate::{Activity, Busy, CatalogCache, Session, busy, drop_unless_exiting};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Sql;
 

@@ -181,7 +181,7 @@ impl Mirror {
 
     /// Returns the time for which a commit may wait for its batch, unless that follows its cost.
     pub fn batch_interval(&self) -> Option<Duration> {
-        self.settings().batch_timeout.or(self.target.batch_interval())
+        self.settings().batch_interval.or(self.target.batch_interval())
     }
 
     /// Returns what the mirror or its lake tier has published to Iceberg, if it publishes.

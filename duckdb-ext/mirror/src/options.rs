@@ -41,17 +41,17 @@ pub struct BatchOptions {
     /// The maximum number of commits in a batch, unless the mirror is catching up.
     pub batch_size: usize,
     /// The minimum interval between batches. `None` adapts it to the cost of a batch.
-    pub batch_timeout: Option<Duration>,
+    pub batch_interval: Option<Duration>,
 }
 
 impl BatchOptions {
     /// Returns true if commits are applied without waiting for more.
     pub fn is_streaming(&self) -> bool {
-        self.batch_timeout == Some(Duration::ZERO)
+        self.batch_interval == Some(Duration::ZERO)
     }
 
     /// Returns true if the user wants less lag than the default, which justifies a slower load.
     pub(crate) fn wants_low_lag(&self) -> bool {
-        self.batch_timeout.is_some_and(|timeout| timeout < MAX_BATCH_INTERVAL)
+        self.batch_interval.is_some_and(|timeout| timeout < MAX_BATCH_INTERVAL)
     }
 }

@@ -86,7 +86,7 @@ pub struct Report {
     /// The source's views.
     pub views: Vec<SourceView>,
     /// The materialized views.
-    pub maintained_views: Vec<MaterializedView>,
+    pub materialized_views: Vec<MaterializedView>,
     /// Values rounded to fit their column.
     pub rounded: u64,
     /// Values moved to the rejects table.

@@ -51,7 +51,7 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
         }
         results.extend(verified);
     }
-    for MaterializedView { name, .. } in mirror.report().maintained_views {
+    for MaterializedView { name, .. } in mirror.report().materialized_views {
         results.extend(mirror.with_applier(move |applier| verify_view(applier, name))?);
     }
     // `maniac verify` may attach first, and must report what that has repaired.

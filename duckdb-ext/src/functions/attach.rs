@@ -290,14 +290,14 @@ pub fn settings_of(args: &Args, is_lake: bool) -> Result<BatchOptions> {
         size => return Err(Error::input(format!("batch_size := {size} is too small: give 1 or more"))),
     };
     let interval = args.duration("batch_interval", Duration::ZERO)?;
-    let batch_timeout = match args.text("mode").as_deref() {
+    let batch_interval = match args.text("mode").as_deref() {
         None | Some("micro_batch") => interval,
         Some("streaming") => Some(Duration::ZERO),
         Some(other) => {
             return Err(Error::input(format!("mode := '{other}' is not known: give 'micro_batch' or 'streaming'")));
         }
     };
-    Ok(BatchOptions { batch_size, batch_timeout })
+    Ok(BatchOptions { batch_size, batch_interval })
 }
 
 pub fn on_mismatch(args: &Args) -> Result<Option<OnMismatch>> {

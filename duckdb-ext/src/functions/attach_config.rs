@@ -93,7 +93,7 @@ impl AttachConfig {
     /// Creates or replaces the configured views. An unchanged view that has stopped is not an
     /// error.
     pub fn make_views(&self, instance: &Arc<Instance>, mirror: &Mirror) -> Result<()> {
-        let known = mirror.report().maintained_views;
+        let known = mirror.report().materialized_views;
         for (name, config @ ViewConfig { query, .. }) in &self.config.views.0 {
             let has_stopped =
                 known.iter().any(|view| view.name.eq_ignore_ascii_case(name) && view.sql == *query && !view.is_live);

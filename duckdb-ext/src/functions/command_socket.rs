@@ -161,7 +161,7 @@ fn warnings(mirror: &Mirror, query: &str) -> Vec<String> {
     let (report, query) = (mirror.report(), words(query));
     let is_named = |name: &String| words(name).is_subset(&query);
     let mut views =
-        report.views.iter().map(|view| &view.name).chain(report.maintained_views.iter().map(|view| &view.name));
+        report.views.iter().map(|view| &view.name).chain(report.materialized_views.iter().map(|view| &view.name));
     let names_view = views.any(is_named);
     report
         .warnings

@@ -24,8 +24,8 @@ pub static CONFIG: Function<Instance> = Function {
 fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     let (mut config, selection, on_mismatch, maintenance) = mirror.with_applier(|applier| {
-        let terms = applier.options();
-        Ok((applier.config().clone(), terms.selection.clone(), terms.on_mismatch, applier.maintenance_settings()))
+        let options = applier.options();
+        Ok((applier.config().clone(), options.selection.clone(), options.on_mismatch, applier.maintenance_settings()))
     })?;
     let lake = mirror.tiers().map(|(_, lake)| lake.with_applier(|applier| Ok(applier.maintenance_settings())));
     let maintenance = lake.transpose()?.flatten().or(maintenance);
@@ -46,7 +46,7 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         config.maintenance.thin_after = current_duration(config.maintenance.thin_after.take(), maintenance.thin_after);
         config.maintenance.iceberg = mirror.iceberg().and_then(|_| current(config.maintenance.iceberg.take(), true));
     }
-    let views = mirror.report().maintained_views.into_iter().map(|view| {
+    let views = mirror.report().materialized_views.into_iter().map(|view| {
         let refresh = view.refresh.map(|refresh| match refresh.as_secs() {
             0 => "always".to_string(),
             seconds => format!("{seconds} seconds"),
@@ -74,7 +74,7 @@ fn ingestion(config: &mut Config, settings: BatchOptions) {
     ingestion.batch_size = current(ingestion.batch_size.take(), u32::try_from(settings.batch_size).unwrap_or(u32::MAX));
     let mode = if settings.is_streaming() { Mode::Streaming } else { Mode::MicroBatch };
     ingestion.mode = current(ingestion.mode.take(), mode);
-    let timeout = settings.batch_timeout.filter(|_| !settings.is_streaming());
+    let timeout = settings.batch_interval.filter(|_| !settings.is_streaming());
     ingestion.batch_interval = timeout.and_then(|timeout| current_duration(ingestion.batch_interval.take(), timeout));
 }
 

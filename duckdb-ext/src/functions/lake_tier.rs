@@ -12,7 +12,7 @@ use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::TierLink;
 
 /// A flush applies all pending transactions in one batch, as far as memory allows.
-pub const SETTINGS: BatchOptions = BatchOptions { batch_size: 1_000_000, batch_timeout: Some(Duration::ZERO) };
+pub const SETTINGS: BatchOptions = BatchOptions { batch_size: 1_000_000, batch_interval: Some(Duration::ZERO) };
 
 /// A lake tier that is being attached. Dropping it before `start` detaches it again.
 pub struct LakeTier {
@@ -46,7 +46,7 @@ impl LakeTier {
         // If the lake's schema is outdated, the rules may name tables that it does not have yet.
         // The next flush validates them.
         let is_outdated = source.tables(pipeline.applier.version()).ok() != Some(source.tables(source.head()?)?);
-        let named = link.rules.age_by.0.iter().map(|(table, _)| ("age_column", table));
+        let named = link.rules.age_column.0.iter().map(|(table, _)| ("age_column", table));
         for (parameter, table) in named.chain(link.rules.warm_up.0.iter().map(|(table, _)| ("keep_hot", table))) {
             if !is_outdated && !attached.iter().any(|known| known.table.eq_ignore_ascii_case(table)) {
                 let known: Vec<&str> = attached.iter().map(|known| known.table.as_str()).collect();

@@ -83,7 +83,7 @@ pub fn functions(instance: &Instance) -> Result<Arc<Functions>> {
 fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let (name, sql) = (args.text_at(1, VIEW_NAME)?, args.text_at(2, QUERY)?);
-    let is_new = !mirror.report().maintained_views.iter().any(|view| view.name.eq_ignore_ascii_case(&name));
+    let is_new = !mirror.report().materialized_views.iter().any(|view| view.name.eq_ignore_ascii_case(&name));
     let config = ViewConfig {
         query: sql,
         refresh: args.text("refresh"),
@@ -143,7 +143,7 @@ fn wait_while(
     }
     while is_pending(&view) && matches!(mirror.report().state, State::Streaming | State::CatchingUp) {
         std::thread::sleep(POLL_INTERVAL);
-        let current = mirror.report().maintained_views.into_iter().find(|known| known.name == view.name);
+        let current = mirror.report().materialized_views.into_iter().find(|known| known.name == view.name);
         view = current.ok_or_else(|| Error::not_found(format!("view {} was dropped", view.name)))?;
     }
     Ok(view)
@@ -207,7 +207,7 @@ fn check(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let wanted = args.text("view");
     let views: Vec<_> =
-        mirror.report().maintained_views.into_iter().filter(|view| view.is_live && !view.is_awaiting_rows).collect();
+        mirror.report().materialized_views.into_iter().filter(|view| view.is_live && !view.is_awaiting_rows).collect();
     let chosen = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(name));
     if let Some(name) = wanted.as_ref().filter(|_| !views.iter().any(|view| chosen(&view.name))) {
         return Err(Error::not_found(format!("mirror {} maintains no view {name}: see maniac_views()", mirror.name)));

@@ -120,7 +120,7 @@ fn differences(settings: BatchOptions, current: &MirrorSummary, args: &Args, req
         }
     };
     if args.text("mode").is_some() || args.text("batch_interval").is_some() {
-        let describe = |settings: BatchOptions| match settings.batch_timeout.map(|timeout| timeout.as_millis()) {
+        let describe = |settings: BatchOptions| match settings.batch_interval.map(|timeout| timeout.as_millis()) {
             None => "'micro_batch'".to_string(),
             Some(0) => "'streaming'".to_string(),
             Some(timeout) => format!("'micro_batch' with batch_interval := '{timeout} ms'"),

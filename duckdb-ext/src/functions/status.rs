@@ -90,8 +90,9 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
         State::Copying => (0, None),
         _ => mirror.source.pending(report.applied, MAX_COUNTED_LAG).unwrap_or((0, None)),
     };
-    let in_lake = lake.iter().flat_map(|(_, lake)| &lake.maintained_views).filter(|view| !view.partition_by.is_empty());
-    let stopped_views = report.maintained_views.iter().chain(in_lake).filter(|view| !view.is_live);
+    let in_lake =
+        lake.iter().flat_map(|(_, lake)| &lake.materialized_views).filter(|view| !view.partition_by.is_empty());
+    let stopped_views = report.materialized_views.iter().chain(in_lake).filter(|view| !view.is_live);
     let stopped_views =
         stopped_views.map(|view| format!("{}: {}", view.name, view.reason)).reduce(|all, view| all + "; " + &view);
     let running_view = mirror.activity.get().and_then(|activity| activity.current());
@@ -150,7 +151,7 @@ fn back_pressure(mirror: &Mirror, state: State, pending: usize, lag_ms: i64) -> 
     }
     let (link, _) = mirror.tiers()?;
     let (rows, since) = link.unflushed();
-    let is_late = since.is_some_and(|since| since.elapsed() > link.rules.flush_after * 2);
+    let is_late = since.is_some_and(|since| since.elapsed() > link.rules.flush_interval * 2);
     (is_late || rows > 2 * link.rules.flush_rows).then(|| "more than two flushes wait for the lake".to_string())
 }
 

@@ -100,10 +100,10 @@ pub fn rules(args: &Args) -> Result<Option<TierRules>> {
     Ok(Some(TierRules {
         hot,
         cold: cold.transpose()?,
-        age_by: given.age_column.clone(),
+        age_column: given.age_column.clone(),
         warm_up: Pairs(seasons.collect::<Result<_>>()?),
         flush_rows: count("flush_rows", FLUSH_ROWS),
-        flush_after: args.seconds("flush_interval", SECOND)?.unwrap_or(FLUSH_INTERVAL),
+        flush_interval: args.seconds("flush_interval", SECOND)?.unwrap_or(FLUSH_INTERVAL),
         dirty_ratio: dirty_percent as f64 / 100.0,
         temperature: temperature.transpose()?,
         given,

@@ -136,7 +136,7 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     for (table, parts) in tables {
         let age = link
             .rules
-            .age_by
+            .age_column
             .get(&table.name)
             .filter(|age| table.output_columns().iter().any(|(name, _)| name.eq_ignore_ascii_case(age)));
         let native = parts.map_or_else(|| vec![table.name.clone()], Vec::from);

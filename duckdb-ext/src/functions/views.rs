@@ -56,7 +56,7 @@ fn views(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             let version = view.reason.is_none().then_some(current);
             row(view.name, ("source", None), view.reason, view.sql, version, None)
         }));
-        rows.extend(report.maintained_views.into_iter().map(|view| {
+        rows.extend(report.materialized_views.into_iter().map(|view| {
             let version = (view.is_live && !view.is_awaiting_rows).then(|| view.version.unwrap_or(current));
             let counts = Some([view.incremental_updates, view.recomputations]);
             row(

@@ -176,7 +176,7 @@ pub fn widen(
     on_mismatch: OnMismatch,
 ) -> Result<()> {
     let mut reader = source.scan(at, &table.source)?.reader(columns);
-    let census = |index: &usize| {
+    let profile = |index: &usize| {
         let column = &table.columns[*index];
         ValueProfile::of(column.column_type, on_mismatch.rounds(column, table.in_key(*index))).under(
             on_mismatch,
@@ -184,14 +184,14 @@ pub fn widen(
             *index,
         )
     };
-    let mut censuses: Vec<ValueProfile> = columns.iter().map(census).collect();
-    ValueProfile::count_all(&mut censuses, &mut *reader)?;
-    for (index, census) in columns.iter().zip(censuses) {
+    let mut profiles: Vec<ValueProfile> = columns.iter().map(profile).collect();
+    ValueProfile::count_all(&mut profiles, &mut *reader)?;
+    for (index, profile) in columns.iter().zip(profiles) {
         let column = &table.columns[*index];
         let wider = match column.column_type {
             // An expression that was written for strings, such as a hash, must keep its meaning.
             ColumnType::Untyped | ColumnType::Blob if table.is_read(*index) => ColumnType::Varchar,
-            _ => census.next_type(column, target.has_hugeint()),
+            _ => profile.next_type(column, target.has_hugeint()),
         };
         // One transaction may have converted all values back, as from milliseconds to texts.
         let may_narrow = wider == ColumnType::Varchar && !column.narrower.is_empty() && !table.is_read(*index);

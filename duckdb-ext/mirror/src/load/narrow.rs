@@ -46,15 +46,15 @@ pub fn narrowed(source: &dyn Source, at: Version, table: &MirrorTable, index: us
     let column = MirrorColumn { column_type, narrower: Vec::new(), ..table.columns[index].clone() };
     let mut reader = source.scan(at, &table.source)?.reader(&[index]);
     // An untyped column of texts is a VARCHAR either way, so only numbers are worth a reload.
-    let (mut census, mut fits) =
+    let (mut profile, mut fits) =
         (ValueProfile::of(column_type, None).under(OnMismatch::Widen, table, index), !column.is_inferred());
     let is_text = table.columns[index].column_type == ColumnType::Varchar;
     reader.read_while(&mut |rows| {
         for value in (0..rows.len()).map(|row| rows.value(row, 0)) {
             fits &= fit(&value, column_type).is_some() || OnMismatch::Widen.rejects(table, index, &value);
-            census.count(&value);
+            profile.count(&value);
         }
-        fits || is_text && !census.is_decided()
+        fits || is_text && !profile.is_decided()
     })?;
-    Ok((fits || is_text && census.next_type(&column, false) != ColumnType::Varchar).then_some(column))
+    Ok((fits || is_text && profile.next_type(&column, false) != ColumnType::Varchar).then_some(column))
 }

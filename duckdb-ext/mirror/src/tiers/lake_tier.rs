@@ -46,7 +46,7 @@ impl LakeTier {
         let (Connection { session, target, .. }, link) = (connection, &self.link);
         let snapshot = snapshot_at_version(connection, applier.version())?;
         let CatalogFiles { mut files, written, next_id } =
-            CatalogFiles::read(session, target, &applier.state().tables, &link.rules.age_by, self.next_file)?;
+            CatalogFiles::read(session, target, &applier.state().tables, &link.rules.age_column, self.next_file)?;
         self.next_file = next_id;
         let last = link.inventory();
         let tables = applier.state().tables.iter().map(|table| {

@@ -60,7 +60,7 @@ impl TierPlanner {
     ) -> Result<Ranges> {
         let (rules, name, now) = (&link.rules, &lake.table.name, now_ms());
         let young_ms = now - rules.hot.as_millis() as i64;
-        let time = rules.age_by.get(name).map(|column| {
+        let time = rules.age_column.get(name).map(|column| {
             time_column(&lake.table, column).ok_or_else(|| {
                 Error::input(format!("age_column: {name} has no DATE or TIMESTAMP that is called {column}"))
             })

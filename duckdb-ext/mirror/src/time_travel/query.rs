@@ -85,7 +85,7 @@ impl BoundQuery for PastQuery {
 impl PastQuery {
     /// Inlines the materialized views, and returns the query with its table references.
     fn without_views(&self, session: &Session) -> Result<(String, Vec<Reference>)> {
-        let (mut sql, views) = (self.sql.clone(), self.mirror.report().maintained_views);
+        let (mut sql, views) = (self.sql.clone(), self.mirror.report().materialized_views);
         // The loop terminates because a view can read only earlier views.
         loop {
             let references = references(session, &sql)?;

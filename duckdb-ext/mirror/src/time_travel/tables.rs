@@ -102,7 +102,7 @@ impl PastTables {
         }
         let present = now.iter().map(|table| &table.name);
         let present = present.chain(report.views.iter().map(|view| &view.name));
-        let present = present.chain(report.maintained_views.iter().map(|view| &view.name));
+        let present = present.chain(report.materialized_views.iter().map(|view| &view.name));
         // The mappings also name the stopped tables.
         let mapped = report.mappings.iter().map(|(source, mapping)| mapping.target.as_deref().unwrap_or(source));
         let present = present.map(String::as_str).chain(mapped).map(str::to_ascii_lowercase).collect();

@@ -38,7 +38,7 @@ fn span(mirror: &Mirror) -> tracing::Span {
 /// Publishes the materialized views, and wakes the callers that wait for the mirror.
 fn report_views(mirror: &Mirror, applier: &Applier) {
     let views = applier.materialized_views();
-    mirror.update(|report| report.maintained_views = views);
+    mirror.update(|report| report.materialized_views = views);
 }
 
 /// The reason why an action did not complete.
@@ -458,7 +458,7 @@ impl Worker {
         let tables = (stats.altered || source_views.is_some()).then(|| report_tables(&self.pipeline.applier));
         let views = self.pipeline.applier.materialized_views();
         mirror.update(|report| {
-            report.maintained_views = views;
+            report.materialized_views = views;
             if let Some(tables) = tables {
                 tables(report);
             }

@@ -20,7 +20,7 @@ pub struct CatalogFiles {
 }
 
 impl CatalogFiles {
-    /// Reads the catalog. The caller must be the only writer of the tables. `age_by` names each
+    /// Reads the catalog. The caller must be the only writer of the tables. `age_column` names each
     /// table's time column.
     ///
     /// # Errors
@@ -29,7 +29,7 @@ impl CatalogFiles {
         session: &Session,
         target: &Target,
         tables: &Tables,
-        age_by: &Pairs,
+        age_column: &Pairs,
         from_id: i64,
     ) -> Result<CatalogFiles> {
         let catalog = target.metadata();
@@ -39,7 +39,7 @@ impl CatalogFiles {
         );
         let text = |name: Option<&str>| name.map_or(Sql::new("NULL::VARCHAR"), literal);
         let columns = tables.iter().map(|table| {
-            sql!("({}, {}, {})", literal(&table.name), text(key_of(table)), text(age_by.get(&table.name)))
+            sql!("({}, {}, {})", literal(&table.name), text(key_of(table)), text(age_column.get(&table.name)))
         });
         let columns = columns.chain([Sql::new("(NULL::VARCHAR, NULL::VARCHAR, NULL::VARCHAR)")]);
         let stats = |name: &'static str| {
@@ -68,7 +68,7 @@ impl CatalogFiles {
         for row in rows {
             let (table, path) = (row[0].clone().unwrap_or_default(), row[1].clone().unwrap_or_default());
             let count = |index: usize| number(&row, index).unwrap_or(0) as u64;
-            let times = match age_by.get(&table) {
+            let times = match age_column.get(&table) {
                 Some(_) => number(&row, 8).zip(number(&row, 9)),
                 None => written_ms(&path).map(|written| (written, written)),
             };

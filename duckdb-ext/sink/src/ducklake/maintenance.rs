@@ -221,7 +221,7 @@ impl Run<'_> {
             &self.lake.connection.session,
             &self.lake.connection.target,
             self.tables,
-            &link.rules.age_by,
+            &link.rules.age_column,
             0,
         )?
         .files)

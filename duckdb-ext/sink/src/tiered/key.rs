@@ -23,7 +23,7 @@ pub enum TieringKey {
 impl TieringKey {
     /// Returns the table's tiering key, or `None` if the table must stay hot.
     pub fn of(rules: &TierRules, table: &MirrorTable) -> Option<TieringKey> {
-        match rules.age_by.get(&table.name) {
+        match rules.age_column.get(&table.name) {
             _ if !delta::is_possible(table) => None,
             _ if table.key_is_rowid => Some(TieringKey::Rowid),
             Some(column) => time_column(table, column).map(TieringKey::Time),

@@ -127,9 +127,9 @@ impl TierLink {
         (exchange.unflushed_rows, exchange.unflushed.front().map(|(.., since)| *since))
     }
 
-    /// Returns the minimum time until `flush_after` triggers a flush.
+    /// Returns the minimum time until `flush_interval` triggers a flush.
     pub fn until_flush(&self) -> Duration {
-        self.rules.flush_after.saturating_sub(self.unflushed().1.map_or(Duration::ZERO, |since| since.elapsed()))
+        self.rules.flush_interval.saturating_sub(self.unflushed().1.map_or(Duration::ZERO, |since| since.elapsed()))
     }
 
     /// Records the hot tier's mappings at `version`. Returns true if they have changed.

@@ -16,13 +16,13 @@ pub struct TierRules {
     /// The cold storage directory, and the age at which files move there.
     pub cold: Option<(String, Duration)>,
     /// The column that determines a row's age, by mirror table name.
-    pub age_by: Pairs,
+    pub age_column: Pairs,
     /// Rules that keep rows hot regardless of their age, by mirror table name.
     pub warm_up: Pairs<WarmUpRule>,
     /// The lake is flushed when this many rows have changed.
     pub flush_rows: u64,
     /// The lake is flushed when the oldest unflushed change reaches this age.
-    pub flush_after: Duration,
+    pub flush_interval: Duration,
     /// A file is rewritten when its share of deleted rows exceeds this ratio.
     pub dirty_ratio: f64,
     /// The policy for keeping frequently used rows hot, if enabled.
