@@ -12,7 +12,7 @@ use maniac_host::{Session, TableWriter};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, ColumnType, Fitted, MirrorTable, Tables, typed_literal};
 use maniac_model::source::{Row, Value};
-use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_model::sql::{Joined, Sql, ident, sql};
 
 /// The most keys in an IN list, which an index or zone maps can answer. For more keys a scan is
 /// faster, unless the table is large and indexed. DuckDB uses an index for up to 2,048 keys.

@@ -9,7 +9,6 @@ use maniac_mirror::{Mirror, State};
 use maniac_model::config::ViewConfig;
 use maniac_model::error::{Error, Result};
 
-use maniac_model::sql::sql;
 use maniac_views::{ALWAYS, Functions, MaterializedView, PlannedStep, ViewRequest};
 
 pub static VIEW: Function<Instance> = Function {

@@ -12,7 +12,7 @@ use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, OnMismatch};
 use maniac_model::source::{Commit, Reader, Row, Source};
-use maniac_model::sql::{Joined, Sql, sql};
+use maniac_model::sql::{Sql, sql};
 use maniac_sink::netting::{Net, NetTable, net};
 use maniac_sink::upsert::Outcome;
 use maniac_sink::{Connection, RowsJob, Sink};
