@@ -29,7 +29,7 @@ pub struct Handle {
 
 impl Handle {
     /// Registers an object under a new number.
-    pub fn new(handles: &Arc<HandleRegistry>, value: Arc<dyn Any + Send + Sync>) -> Handle {
+    pub(crate) fn new(handles: &Arc<HandleRegistry>, value: Arc<dyn Any + Send + Sync>) -> Handle {
         Handle::reusing(handles, &mut Vec::new(), value)
     }
 

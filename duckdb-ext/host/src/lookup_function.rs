@@ -63,7 +63,7 @@ pub fn register_lookup<C: Context>(
 
 impl<C: Context> Scalar for Registered<LookupFunction<C>, C> {
     unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
-        // SAFETY: the arguments are a VARCHAR and one of `POINT_TYPES`, and NULL slots are not read.
+        // SAFETY: the arguments are a VARCHAR and one of `POINT_TYPES`, and NULLs are not read.
         unsafe {
             let kind = ffi::duckdb_get_type_id(LogicalType(ffi::duckdb_vector_get_column_type(arguments.vector(1))).0);
             let find = |row: usize| {

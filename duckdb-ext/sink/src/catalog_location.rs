@@ -55,12 +55,12 @@ impl CatalogLocation {
     }
 
     /// Returns the qualified name of the schema.
-    pub fn prefix(&self) -> Sql {
+    pub(crate) fn prefix(&self) -> Sql {
         sql!("{}.{}", ident(&self.catalog), ident(&self.schema))
     }
 
     /// Returns the qualified name of one of the catalog's tables.
-    pub fn table(&self, name: &'static str) -> Sql {
+    pub(crate) fn table(&self, name: &'static str) -> Sql {
         sql!("{}.{name}", self.prefix())
     }
 }

@@ -107,7 +107,7 @@ impl Continuity {
     }
 
     /// Returns true if the catalog can go back, or lose the answer to a commit, at any time.
-    pub fn is_on_server(&self) -> bool {
+    pub(crate) fn is_on_server(&self) -> bool {
         self.is_on_server
     }
 

@@ -28,7 +28,7 @@ pub struct KeyFilter {
 
 impl KeyFilter {
     /// Registers the keys. Returns `None` if there are none, or if a key is not a single integer.
-    pub fn new(session: &Session, keys: &[&[Value]]) -> Option<KeyFilter> {
+    pub(crate) fn new(session: &Session, keys: &[&[Value]]) -> Option<KeyFilter> {
         KeyFilter::of_set(session, KeySet::of_keys(keys)?)
     }
 
@@ -38,7 +38,7 @@ impl KeyFilter {
     }
 
     /// Registers integer keys together with all numbers from `tail` on.
-    pub fn with_tail(session: &Session, numbers: Vec<i64>, tail: i64) -> KeyFilter {
+    pub(crate) fn with_tail(session: &Session, numbers: Vec<i64>, tail: i64) -> KeyFilter {
         let set = KeySet { tail: Some(tail), ..KeySet::new(numbers) };
         let min = set.sorted.first().map_or(tail, |first| tail.min(*first));
         KeyFilter { set: session.register_reusable(Arc::new(set)), min, max: i64::MAX }
@@ -65,7 +65,7 @@ impl KeyFilter {
     }
 
     /// Returns the predicate without the key range, so that its statement's plan can be cached.
-    pub fn recurring(&self, column: &Sql) -> Sql {
+    pub(crate) fn recurring(&self, column: &Sql) -> Sql {
         sql!("{}({column}, {})", KEY_FILTER.name, self.set.number)
     }
 }

@@ -37,11 +37,6 @@ pub struct MaintenanceChange {
 }
 
 impl MaintenanceChange {
-    /// Returns true if no setting is overridden.
-    pub fn is_none(self) -> bool {
-        self == MaintenanceChange::default()
-    }
-
     /// Returns `stored` with the overrides applied.
     pub fn of(self, stored: MaintenanceSettings) -> MaintenanceSettings {
         MaintenanceSettings {

@@ -83,16 +83,6 @@ impl NetTable {
     pub fn inserted(&self) -> usize {
         self.changes.iter().filter(|(_, net)| !matches!(net, Net::Delete)).count()
     }
-
-    /// Estimates the bytes of variable-length data in the new values.
-    pub fn bytes(&self) -> usize {
-        let of = |net: &Net| match net {
-            Net::Insert(row) | Net::Replace(row) => row.iter().map(Value::bytes).sum(),
-            Net::Patch(values) => values.iter().flatten().map(Value::bytes).sum(),
-            Net::Delete => 0,
-        };
-        self.changes.iter().map(|(_, net)| of(net)).sum::<usize>()
-    }
 }
 
 /// Returns the net changes of the commits, by source table name.

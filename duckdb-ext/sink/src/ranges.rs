@@ -35,17 +35,17 @@ impl Ranges {
     }
 
     /// Returns true if the set has no keys.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns true if the set contains `key`.
-    pub fn contains(&self, key: i64) -> bool {
+    pub(crate) fn contains(&self, key: i64) -> bool {
         self.0.get(self.0.partition_point(|(_, last)| *last < key)).is_some_and(|(first, _)| *first <= key)
     }
 
     /// Returns the union of both sets.
-    pub fn with(&self, other: &Ranges) -> Ranges {
+    pub(crate) fn with(&self, other: &Ranges) -> Ranges {
         self.0.iter().chain(&other.0).copied().collect()
     }
 

@@ -269,7 +269,7 @@ impl Target {
 
     /// Returns the CREATE TABLE statement. `fsst_columns` are the indexes of the columns to
     /// compress with FSST.
-    pub fn create_table(&self, table: &MirrorTable, fsst_columns: &[usize]) -> Sql {
+    pub(crate) fn create_table(&self, table: &MirrorTable, fsst_columns: &[usize]) -> Sql {
         let columns = table.output_columns().into_iter().enumerate().map(|(index, (name, data_type))| {
             let method = if fsst_columns.contains(&index) { " USING COMPRESSION fsst" } else { "" };
             sql!("{} {data_type}{method}", ident(name))
@@ -281,7 +281,7 @@ impl Target {
     ///
     /// # Errors
     /// Fails if the default of an added column does not fit its type.
-    pub fn statement(&self, step: &Step) -> Result<Sql> {
+    pub(crate) fn statement(&self, step: &Step) -> Result<Sql> {
         let alter = |table: &str| sql!("ALTER TABLE {}", self.table(table));
         Ok(match step {
             // A user may have dropped the table already.

@@ -154,7 +154,8 @@ pub trait Transactional: RowWriter {
 
 /// The storage of one mirror, used by one thread at a time.
 ///
-/// `fork` and `create_overlay` run in the caller's transaction, and the others between transactions.
+/// `fork` and `create_overlay` run in the caller's transaction. The sink's other own methods are
+/// called between transactions.
 ///
 /// # Errors
 /// Methods fail if DuckDB rejects a statement, or if another applier has taken over the mirror.

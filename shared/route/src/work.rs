@@ -59,7 +59,7 @@ impl Work {
     }
 
     /// Returns the cost in a mirror, in milliseconds, with weights like those of `store_ms`.
-    pub fn mirror_ms(&self, tier: Tier) -> f64 {
+    pub(crate) fn mirror_ms(&self, tier: Tier) -> f64 {
         let (startup_ms, scan_ns) = match tier {
             Tier::Native => (1.5, 1.0),
             Tier::Tiered => (8.0, 3.0),

@@ -261,6 +261,9 @@ impl TenantSet {
     }
 
     /// Reloads the tenant whose mirror has this name. Returns `None` if there is no such tenant.
+    ///
+    /// # Errors
+    /// Fails as [`TenantHost::attach`] does.
     pub fn resync(&self, mirror_name: &str) -> Option<Result<Arc<Mirror>>> {
         let find = || self.tenants().into_iter().find(|tenant| tenant.mirror_name.eq_ignore_ascii_case(mirror_name));
         find()?;

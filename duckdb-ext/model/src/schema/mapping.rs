@@ -164,7 +164,7 @@ impl Mappings {
 
     /// Returns the mappings under the new names of their tables, or `None` if no mapped table was
     /// renamed.
-    pub fn renamed(&self, changes: &[TableChange]) -> Option<Mappings> {
+    pub(crate) fn renamed(&self, changes: &[TableChange]) -> Option<Mappings> {
         let renamed = changes.iter().filter_map(|change| {
             let (before, after) = (change.before.as_deref()?, &change.after.as_ref()?.name);
             (before != after && self.get(before).is_some()).then_some((before, after))

@@ -233,7 +233,7 @@ impl MirrorTable {
     }
 
     /// The names in use in the table.
-    pub fn column_names(&self, reserved: &Names) -> Names {
+    pub(crate) fn column_names(&self, reserved: &Names) -> Names {
         let mut names = reserved.clone();
         for column in &self.columns {
             names.claim(&column.name);

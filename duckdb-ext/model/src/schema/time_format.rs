@@ -34,7 +34,7 @@ impl TimeFormat {
     pub const MICROSECONDS: TimeFormat = TimeFormat { precision: Precision::Microseconds, ..TimeFormat::SECONDS };
 
     /// Returns all formats.
-    pub fn all() -> impl Iterator<Item = TimeFormat> {
+    pub(crate) fn all() -> impl Iterator<Item = TimeFormat> {
         use Precision::{Microseconds, Milliseconds, OptionalMicroseconds, Seconds};
         let formats = [Seconds, Milliseconds, Microseconds, OptionalMicroseconds].into_iter().flat_map(|precision| {
             [" ", "T"]
@@ -57,7 +57,7 @@ impl TimeFormat {
     }
 
     /// Like `matches`, for [`TimeFormat::SECONDS`] with a fraction of up to six digits.
-    pub fn matches_any_fraction(text: &[u8], micros: i64) -> bool {
+    pub(crate) fn matches_any_fraction(text: &[u8], micros: i64) -> bool {
         text.split_at_checked(Self::SECONDS.length(micros)).is_some_and(|(seconds, fraction)| {
             let is_fraction = match fraction {
                 [b'.', digits @ ..] => (1..=6).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit),
@@ -68,7 +68,7 @@ impl TimeFormat {
     }
 
     /// Returns true if `text`, which a mirror has read as `micros` since 1970, has this format.
-    pub fn matches(self, text: &[u8], micros: i64) -> bool {
+    pub(crate) fn matches(self, text: &[u8], micros: i64) -> bool {
         let Some(text) = text.strip_suffix(self.zone.as_bytes()).filter(|text| text.len() == self.length(micros))
         else {
             return false;

@@ -84,7 +84,7 @@ impl DataFile {
 
     /// Returns true if the file was moved to any cold storage. A move prefixes its name with a
     /// timestamp.
-    pub fn is_cold(&self) -> bool {
+    pub(crate) fn is_cold(&self) -> bool {
         self.path.rsplit('/').next().is_some_and(|name| name.contains("-ducklake-"))
     }
 
@@ -103,7 +103,7 @@ impl LakeInventory {
 
 impl LakeTable {
     /// Returns true if some rows may leave the hot tier.
-    pub fn has_old(&self) -> bool {
+    pub(crate) fn has_old(&self) -> bool {
         self.old.as_ref().is_some_and(|old| !old.is_empty())
     }
 
@@ -114,7 +114,7 @@ impl LakeTable {
     }
 
     /// Returns the number of live rows.
-    pub fn rows(&self) -> u64 {
+    pub(crate) fn rows(&self) -> u64 {
         self.files.iter().map(DataFile::live).sum()
     }
 
