@@ -76,14 +76,14 @@ class Arm(Platform):
     def test_stores_and_buckets_move_between_architectures(self):
         self.check_interchange(self.command)
 
-    def test_the_tour_and_the_tests_of_the_store(self):
+    def test_two_guides_and_the_tests_of_the_store(self):
         variables = {
             "MANIAC_DIST": self.dist,
             "MANIAC_DUCKDB": self.duckdb,
             "MANIAC_SQLITE3": self.emulated("arm/sqlite3", HOSTS / "arm/root/usr/bin/sqlite3"),
             "MANIAC_DUCKLAKE": next(HOSTS.glob("arm/duckdb_extension_ducklake/extensions/*/ducklake.duckdb_extension")),
         }
-        tests = r"test(/^pages::(readme|tour)$/) | test(/^(store|branches|encryption|vfs)\/[^\/]*$/)"
+        tests = r"test(/::pages::smoke_(sqlite|lakes)$/) | test(/^(store|branches|encryption|vfs)\/[^\/]*$/)"
         tests += r" | test(/^(mirror\/(materialized_views|driver_values)|lake\/tables)$/)"
         command = ["cargo", "nextest", "run", "--locked", "--workspace", "-E", tests]
         subprocess.run(command, cwd=ROOT, env={**os.environ, **variables}, check=True)

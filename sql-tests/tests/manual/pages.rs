@@ -79,10 +79,22 @@ fn on_free_ports(page: &str, free: &[Port]) -> String {
     })
 }
 
+/// Stops the background services of a page that fails. The page names them in `.pid` files.
+struct BackgroundServices<'a>(&'a Path);
+
+impl Drop for BackgroundServices<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let _ = Command::new("sh").args(["-c", "kill $(cat *.pid)"]).current_dir(self.0).output();
+        }
+    }
+}
+
 /// Runs a page, and returns how often it shows what is printed.
 fn run(page: &str) -> usize {
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();
+    let _background = BackgroundServices(directory.path());
     link(directory.path(), "dist", &tools.dist);
     link(directory.path(), ".venv", &workspace_root().join(".venv"));
 
@@ -161,8 +173,8 @@ fn smoke_events() {
 }
 
 #[test]
-fn smoke_tour() {
-    assert!(run("docs/tour.md") >= 5, "the tour shows results");
+fn smoke_tutorial() {
+    assert_eq!(run("docs/tutorial.md"), 5);
 }
 
 #[test]
@@ -305,7 +317,7 @@ fn smoke_every_page_is_run() {
         "tiers.md",
         "remote.md",
         "cluster.md",
-        "tour.md",
+        "tutorial.md",
         "follow.md",
         "command.md",
         "recipes.md",
