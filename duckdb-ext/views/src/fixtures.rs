@@ -9,14 +9,13 @@ use std::process::Command;
 use std::{env, fs};
 
 use crate::parse::error::PlanResult;
-use crate::parse::executor::Executor;
+use crate::parse::from_item::{Relation, Size};
 use crate::parse::functions::Functions;
 use crate::parse::parser::Parser;
-use crate::parse::source::{Relation, Size};
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::StepPlan;
 use crate::plan::view_plan::{Mode, ViewPlan};
-use maniac_host::TextRow;
+use maniac_host::{Executor, TextRow};
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, ident};
 use maniac_sink::Target;

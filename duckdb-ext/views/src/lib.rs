@@ -20,8 +20,7 @@ mod parse;
 mod plan;
 
 pub use maintain::ddl::{MaterializedView, Readiness};
-pub use maintain::definitions::ViewDefinitions;
-pub use maintain::definitions::stored_view_names;
+pub use maintain::definitions::{ViewDefinitions, stored_view_names};
 pub use maintain::explain::PlannedStep;
 pub use maintain::materialized_views::MaterializedViews;
 pub use maintain::refresh::{Refresh, Refreshes};

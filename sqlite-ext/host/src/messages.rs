@@ -56,6 +56,11 @@ pub fn error_in_object<'m>(message: &'m str, kind: &str, name: &str) -> Option<&
     rest.strip_prefix(": ").or(rest.strip_prefix(" after rename: "))
 }
 
+/// Returns true if a statement names a column that does not exist.
+pub fn is_missing_column(error: &rusqlite::Error) -> bool {
+    error.to_string().starts_with("no such column")
+}
+
 /// Returns true if the error is a constraint violation.
 pub fn is_constraint(error: &rusqlite::Error) -> bool {
     error.sqlite_error_code() == Some(ErrorCode::ConstraintViolation)

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use maniac_route::protocol::{Cell, Query};
 use maniac_route::{Instruction, Parameterized, Program, StatementText};
+use maniac_sqlite_host::is_missing_column;
 use rusqlite::{Connection, Result, Row, Statement, ffi};
 
 use crate::values::{bind, cell_of, parameter_names};
@@ -88,8 +89,7 @@ pub fn describe(db: &Connection, sql: &str, parameters: &[Cell]) -> Result<Resul
     if texts(db, "SELECT name FROM temp.sqlite_master")?.iter().any(|name| text.mentions(name)) {
         return Ok(Err("it names a temporary object"));
     }
-    let is_unknown = |error: rusqlite::Error| error.to_string().starts_with("no such column");
-    let standard = text.with_standard_strings(|sql| !db.prepare(sql).is_err_and(is_unknown));
+    let standard = text.with_standard_strings(|sql| !db.prepare(sql).is_err_and(|error| is_missing_column(&error)));
     let Parameterized { sql, constants } = StatementText::new(&standard).parameterized(&names);
     let list: String = constants.iter().flat_map(|constant| [", ", constant]).collect();
     let mut statement = db.prepare(&format!("SELECT 'É' < 'é' COLLATE NOCASE AND 'z' < 'É' COLLATE NOCASE{list}"))?;

@@ -6,14 +6,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use maniac_host::Session;
 use maniac_host::sessions::Lease;
+use maniac_host::{Session, parse_queries};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{
     ColumnType, Mapping, MappingError, Mappings, MirrorTable, Names, Projection, keep_widened, map_table, null_on_error,
 };
 use maniac_model::source::SourceTable;
-use maniac_model::sql::{Joined, Sql, ident, literal, literals, sql};
+use maniac_model::sql::{Joined, Sql, ident, literals, sql};
 use maniac_sink::Target;
 use serde_json::Value as Json;
 
@@ -204,18 +204,14 @@ fn reason(error: &Error, table: &MirrorTable) -> String {
 
 /// Returns the names that an expression uses, or why it is not a scalar expression over one row.
 fn read(session: &Session, expression: &str) -> Result<std::result::Result<Uses, String>> {
-    let tree = |expression: &str| -> Result<Json> {
-        let query = literal(&format!("SELECT ({expression}\n)"));
-        let tree = session.value(&sql!("SELECT json_serialize_sql({query})::VARCHAR"))?.unwrap_or_default();
-        serde_json::from_str(&tree).map_err(Error::source)
+    let parse = |expression: &str| parse_queries(session, &format!("SELECT ({expression}\n)"));
+    let mut whole = match parse(expression)? {
+        Ok(statements) => Json::from(statements),
+        Err(error) => return Ok(Err(error.message)),
     };
-    let mut whole = tree(expression)?;
-    if let Some(message) = whole.get("error_message").and_then(Json::as_str) {
-        return Ok(Err(message.to_string()));
-    }
-    let expressions = |tree: &mut Json| tree.pointer_mut("/statements/0/node/select_list").map(Json::take);
+    let expressions = |tree: &mut Json| tree.pointer_mut("/0/node/select_list").map(Json::take);
     let read = expressions(&mut whole);
-    let mut other = tree("1")?;
+    let mut other = Json::from(parse("1")?.unwrap_or_default());
     expressions(&mut other);
     // An unbalanced parenthesis could add clauses, so the rest of the tree must be unchanged.
     let Some(Json::Array(read)) = read.filter(|_| whole == other) else { return Ok(Err(NOT_ONE.to_string())) };

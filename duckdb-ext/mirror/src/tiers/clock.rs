@@ -1,8 +1,8 @@
 //! Rewrites a condition so that it is evaluated at another time.
 
-use maniac_host::Session;
-use maniac_model::error::{Error, Result};
-use maniac_model::sql::{Sql, literal, sql};
+use maniac_host::{Session, parse_queries, print_query};
+use maniac_model::error::Result;
+use maniac_model::sql::Sql;
 use serde_json::Value as Json;
 
 /// The functions and keywords that read the clock, by their result type.
@@ -16,16 +16,14 @@ const CLOCKS: [(&str, &[&str]); 3] = [
 /// error is returned unchanged, so that its execution reports the error.
 pub fn condition_at(session: &Session, condition: &str, time_ms: i64) -> Result<Sql> {
     let times = CLOCKS.map(|(data_type, _)| format!("epoch_ms({time_ms})::{data_type}")).join(", ");
-    let query = literal(&format!("SELECT {times}, ({condition}\n)"));
-    let tree = session.value(&sql!("SELECT json_serialize_sql({query})::VARCHAR"))?.unwrap_or_default();
-    let mut tree: Json = serde_json::from_str(&tree).map_err(Error::source)?;
-    let Some(Json::Array(list)) = tree.pointer_mut("/statements/0/node/select_list") else {
+    let statements = parse_queries(session, &format!("SELECT {times}, ({condition}\n)"))?.unwrap_or_default();
+    let mut tree = statements.into_iter().next().unwrap_or_default();
+    let Some(Json::Array(list)) = tree.pointer_mut("/node/select_list") else {
         return Ok(Sql::unchecked(condition));
     };
     let times: Vec<Json> = list.drain(..CLOCKS.len()).collect();
     replace_clocks(&mut tree, &times);
-    let query = session.value(&sql!("SELECT json_deserialize_sql({})", literal(&tree.to_string())))?;
-    Ok(Sql::unchecked(query.unwrap_or_default().trim_start_matches("SELECT ")))
+    Ok(Sql::unchecked(print_query(session, &tree)?.trim_start_matches("SELECT ")))
 }
 
 fn replace_clocks(node: &mut Json, times: &[Json]) {

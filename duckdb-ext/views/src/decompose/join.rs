@@ -2,13 +2,13 @@
 
 use super::query::{ColumnId, Expr, Operator, SortKey};
 use crate::parse::error::{PlanResult, refuse};
-use crate::parse::source::{Relation, Size};
+use crate::parse::from_item::{Relation, Size};
 use crate::plan::step_plan::substitute_tables;
 use maniac_model::sql::{Joined, Sql, ident, sql};
 
 /// One occurrence of a table, a view or a step in a join.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct JoinInput {
     pub id: usize,
     pub relation: Relation,
     /// The arguments, if the relation is a table function.
@@ -23,7 +23,7 @@ pub struct Source {
 
 #[derive(Clone, Debug, Default)]
 pub struct Join {
-    pub sources: Vec<Source>,
+    pub sources: Vec<JoinInput>,
     pub filter: Vec<Expr>,
     /// The order that an ORDER BY has given to the rows.
     pub order: Vec<SortKey>,
@@ -36,9 +36,9 @@ pub struct Rows {
     pub columns: Vec<Expr>,
 }
 
-impl Source {
-    pub fn new(id: usize, relation: Relation) -> Source {
-        Source { id, relation, arguments: Vec::new(), unique_columns: None, on: None, is_subquery: false }
+impl JoinInput {
+    pub fn new(id: usize, relation: Relation) -> JoinInput {
+        JoinInput { id, relation, arguments: Vec::new(), unique_columns: None, on: None, is_subquery: false }
     }
 
     /// Returns all columns of this source alone.
@@ -99,7 +99,7 @@ impl Join {
         join
     }
 
-    /// Prints an expression. Source `i` has the alias `_ti`, so that equal steps have equal texts.
+    /// Prints an expression. Input `i` has the alias `_ti`, so that equal steps have equal texts.
     pub fn print(&self, value: &Expr) -> PlanResult<Sql> {
         match value {
             Expr::Column(ColumnId { relation, index }) => {
@@ -166,7 +166,7 @@ impl Join {
 
     /// Prints a FROM item: the source's table function, or else `table`.
     fn print_source(&self, position: usize, table: &Sql) -> PlanResult<Sql> {
-        let Source { relation: Relation { name, columns, .. }, arguments, .. } = &self.sources[position];
+        let JoinInput { relation: Relation { name, columns, .. }, arguments, .. } = &self.sources[position];
         if arguments.is_empty() {
             return Ok(sql!("{table} AS _t{position}"));
         }

@@ -5,7 +5,7 @@ use std::mem::take;
 
 use super::aggregate_call::{AggregateCall, aggregate};
 use super::correlated::{Correlated, Link};
-use super::join::{Join, Rows, Source};
+use super::join::{Join, JoinInput, Rows};
 use super::pushdown::push_down;
 use super::query::{
     ColumnId, Definitions, Expr, Grouping, Input, JoinKind, Limit, Operator, Select, SetOperator, define, expanding,
@@ -13,8 +13,8 @@ use super::query::{
 use super::steps::{Freedom, Steps};
 use super::time_window;
 use crate::parse::error::{PlanResult, refuse};
+use crate::parse::from_item::{Relation, Size};
 use crate::parse::select::PLACEHOLDER;
-use crate::parse::source::{Relation, Size};
 use maniac_model::sql::{Joined, Sql, sql};
 
 /// The aggregates that are accepted over sorted rows without an ORDER BY of their own.
@@ -91,7 +91,7 @@ impl Lowering<'_> {
             Input::Function { id, name, mut arguments, columns } => {
                 arguments.iter_mut().for_each(|argument| argument.rewrite(&mut expanding(definitions)));
                 let relation = Relation { name, columns, from: None, size: Size::Table };
-                (id, Source { arguments, ..Source::new(id, relation) }.rows())
+                (id, JoinInput { arguments, ..JoinInput::new(id, relation) }.rows())
             }
             Input::SetOperation { id, operator, is_all, inputs } => (id, self.set_operation(operator, is_all, inputs)?),
             Input::Subquery { id, mut select } => {

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::join::{Join, Rows, Source};
+use super::join::{Join, JoinInput, Rows};
 use super::query::{Expr, Operator, SortKey};
 use crate::parse::error::{PlanError, PlanResult, refuse};
+use crate::parse::from_item::{Relation, Size};
 use crate::parse::functions::{calls, is_clock};
 use crate::parse::references::tables_in;
 use crate::parse::select::{PLACEHOLDER, STORED_COLLATION};
-use crate::parse::source::{Relation, Size};
 use crate::parse::tree::columns;
 use crate::plan::graph::{Graph, HiddenStep, Projection};
 use crate::plan::planner::Planner;
@@ -45,10 +45,10 @@ impl<'p> Steps<'p> {
         Steps { freedom, planner, prefix, relations: planner.relations.to_vec(), list: Vec::new(), next_relation }
     }
 
-    pub fn table(&self, id: usize, name: &str) -> PlanResult<Source> {
+    pub fn table(&self, id: usize, name: &str) -> PlanResult<JoinInput> {
         self.planner.relation(name).map_or_else(
             || refuse(format!("{name} is no table of the mirror")),
-            |relation| Ok(Source::new(id, relation)),
+            |relation| Ok(JoinInput::new(id, relation)),
         )
     }
 
@@ -58,7 +58,7 @@ impl<'p> Steps<'p> {
         query: Sql,
         size: Size,
         plan: impl FnOnce(&Planner<'_>, &Sql) -> PlanResult<StepPlan>,
-    ) -> PlanResult<Source> {
+    ) -> PlanResult<JoinInput> {
         let index = self.list.iter().position(|step| step.query == query).unwrap_or(self.list.len());
         if index == MAX_STEPS {
             return refuse(format!("the query needs more than {MAX_STEPS} steps: make views of its parts"));
@@ -80,7 +80,7 @@ impl<'p> Steps<'p> {
             self.list.push(HiddenStep { name, query, plan: Arc::new(plan) });
         }
         self.next_relation += 1;
-        Ok(Source::new(self.next_relation - 1, self.relations[self.planner.relations.len() + index].clone()))
+        Ok(JoinInput::new(self.next_relation - 1, self.relations[self.planner.relations.len() + index].clone()))
     }
 
     /// Returns true if a query depends on the current time, directly or through its inputs.
@@ -95,7 +95,7 @@ impl<'p> Steps<'p> {
     }
 
     /// Stores the result of a query that reads no table.
-    pub fn constant(&mut self, query: Sql, size: Size) -> PlanResult<Source> {
+    pub fn constant(&mut self, query: Sql, size: Size) -> PlanResult<JoinInput> {
         self.add(query, size, |planner, query| {
             let reason = "it reads no table".to_string();
             Ok(StepPlan { reason, cost: Cost::Change, ..planner.whole(query)? })
@@ -144,7 +144,7 @@ impl<'p> Steps<'p> {
             }
             Ok(plan)
         })?;
-        Ok(Source { unique_columns: Some(keys.len()), ..source }.rows())
+        Ok(JoinInput { unique_columns: Some(keys.len()), ..source }.rows())
     }
 
     /// Stores `keys` and `values`, which have window functions over partitions within `keys`.
@@ -214,7 +214,7 @@ impl<'p> Steps<'p> {
     /// Returns the DuckDB types of expressions.
     pub fn types(&self, join: &Join, values: &[Expr]) -> PlanResult<Vec<Sql>> {
         let query = sql!("SELECT {} {}", join.print_all(values)?.iter().joined(", "), join.empty_input()?);
-        let columns = self.planner.describe(&query).map_err(|error| PlanError { is_final: false, ..error })?;
+        let columns = self.planner.describe(&query).or_else(|error| refuse(error.summary()))?;
         Ok(columns.into_iter().map(|column| column.data_type).collect())
     }
 
@@ -232,7 +232,7 @@ impl<'p> Steps<'p> {
     pub fn finish(mut self, Rows { mut join, mut columns }: Rows) -> PlanResult<Graph> {
         let mut order = std::mem::take(&mut join.order);
         order.retain(|key| !key.value.is(Operator::Literal));
-        let is_last_step = |source: &Source| self.list.last().is_some_and(|step| step.name == source.relation.name);
+        let is_last_step = |source: &JoinInput| self.list.last().is_some_and(|step| step.name == source.relation.name);
         // DuckDB prints some lambdas in a syntax that the reader's connection may not allow.
         let has_lambda = columns
             .iter()
@@ -248,7 +248,7 @@ impl<'p> Steps<'p> {
             join = stored.join;
         }
         // Steps after the one that the result reads are not needed.
-        let Source { id, relation, .. } = &join.sources[0];
+        let JoinInput { id, relation, .. } = &join.sources[0];
         self.list.truncate(self.list.iter().take_while(|step| step.name != relation.name).count() + 1);
         let keys = self.list.last().map_or(Vec::new(), |step| step.plan.delta_keys());
         let position = |index| columns.iter().position(|value| *value == Expr::column(*id, index));

@@ -2,6 +2,7 @@
 //!
 //! Between slices, the view is maintained as if its query selected only the completed ranges.
 
+use super::table::count;
 use crate::plan::affected_keys::round_trips;
 use crate::plan::step_plan::{JoinedRows, StepPlan};
 use maniac_model::error::Result;
@@ -45,8 +46,7 @@ impl Backfill {
             let mut part = KeyRanges::default();
             if let Some((source, column)) = first {
                 let from = target.table(&source.table);
-                let rows = session.value(&sql!("SELECT count(*)::VARCHAR FROM {from}"))?;
-                let rows: u64 = rows.and_then(|rows| rows.parse().ok()).unwrap_or(0);
+                let rows = count(session, &from)?;
                 let count = rows.div_ceil(SLICE_ROWS).max(MIN_SLICES);
                 let shares = (1..count).map(|n| sql!("{:?}", n as f64 / count as f64)).joined(", ");
                 let bounds = session.query(&sql!(

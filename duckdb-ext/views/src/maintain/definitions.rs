@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::{self, StoredView};
 use super::renames::Renames;
-use super::view::{OLD, SHADOW};
+use super::view::is_shadow_or_old;
 use maniac_host::Session;
 use maniac_model::error::Result;
 use maniac_sink::Target;
@@ -22,9 +22,7 @@ impl ViewDefinitions {
     /// # Errors
     /// Fails if the mirror's metadata tables cannot be read.
     pub fn read(session: &Session, target: &Target) -> Result<ViewDefinitions> {
-        let views = catalog::read(session, target)?
-            .into_iter()
-            .filter(|view| ![OLD, SHADOW].iter().any(|prefix| view.name.starts_with(prefix)));
+        let views = catalog::read(session, target)?.into_iter().filter(|view| !is_shadow_or_old(&view.name));
         let views = views
             .map(|view| StoredView {
                 backing_table: String::new(),
@@ -50,8 +48,10 @@ impl ViewDefinitions {
 /// Fails if the table of definitions cannot be read.
 pub fn stored_view_names(session: &Session, target: &Target) -> Result<Vec<String>> {
     let views = catalog::read(session, target)?.into_iter().filter(|view| {
-        let is_internal = view.name.starts_with(SHADOW) || view.name.starts_with(OLD);
-        !is_internal && view.stopped.is_none() && !view.backing_table.is_empty() && view.refresh != Some(0)
+        !is_shadow_or_old(&view.name)
+            && view.stopped.is_none()
+            && !view.backing_table.is_empty()
+            && view.refresh != Some(0)
     });
     Ok(views.map(|view| view.name).collect())
 }

@@ -6,9 +6,9 @@ use super::histories::with_histories;
 use super::renames::Renames;
 use super::view::{View, ViewRequest, ViewState};
 use crate::parse::error::{PlanError, PlanResult};
+use crate::parse::from_item::{Relation, Size};
 use crate::parse::functions::Functions;
 use crate::parse::parser::Parser;
-use crate::parse::source::{Relation, Size};
 use crate::plan::partitioned::partitioned;
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::Class;
@@ -79,7 +79,7 @@ impl Resolver {
                     "it reads {name}, which only the hot tier maintains: with tiers, a partitioned view can read \
                      tables and other partitioned views"
                 );
-                return Err(PlanError { reason, offset: None, is_final: true });
+                return Err(PlanError::fatal(reason));
             }
         }
         if request.mode() == Mode::Query {
@@ -99,7 +99,7 @@ impl Resolver {
                 })
             });
         match unsupported.map(str::to_string).or(unreadable) {
-            Some(reason) => Err(PlanError { reason, offset: None, is_final: true }),
+            Some(reason) => Err(PlanError::fatal(reason)),
             None => Ok(plan),
         }
     }

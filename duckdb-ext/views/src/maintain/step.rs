@@ -83,9 +83,6 @@ impl Step {
         demand: Demand,
         can_replace: bool,
     ) -> Result<bool> {
-        if !self.has_changes {
-            return Ok(false);
-        }
         let plan = &self.backfilled_plan();
         let Connection { session, target, .. } = writer.connection();
         let table = ViewTable::new(session, Statements { target, name: &self.name, plan }, demand);

@@ -87,7 +87,7 @@ impl<'v> ViewTable<'v> {
         } else if different > 0 && (removed_copies > 1 || self.needs_capture() || statements.target.lake) {
             self.apply_net()?;
         } else if different > 0 {
-            self.write_net((removed_copies > 0).then(|| statements.delete_places()))?;
+            self.write_net((removed_copies > 0).then(|| statements.delete_by_rowid()))?;
         }
         if computed.max(different) > MAX_KEPT_ROWS {
             [COMPUTED, NET].iter().try_for_each(|table| session.run(&sql!("DROP TABLE {table}")).map(drop))?;

@@ -151,7 +151,7 @@ impl View {
     }
 
     pub fn is_shadow_or_old(&self) -> bool {
-        self.name.starts_with(SHADOW) || self.name.starts_with(OLD)
+        is_shadow_or_old(&self.name)
     }
 
     pub fn stores_rows(&self) -> bool {
@@ -360,6 +360,10 @@ impl View {
         let planned = self.plan.iter().flat_map(|plan| &plan.graph).flat_map(|graph| &graph.steps);
         planned.map(|step| step.name.as_str()).chain(self.stored_steps.iter().map(|step| step.name.as_str()))
     }
+}
+
+pub fn is_shadow_or_old(name: &str) -> bool {
+    name.starts_with(SHADOW) || name.starts_with(OLD)
 }
 
 fn stored_steps(plan: &ViewPlan, target: &Target) -> Vec<StoredStep> {

@@ -35,6 +35,11 @@ impl PlanError {
         PlanError { is_final: true, ..PlanError::not_incremental(reason, node) }
     }
 
+    /// The query cannot be a view at all, for a reason that has no position in its text.
+    pub fn fatal(reason: impl Into<String>) -> PlanError {
+        PlanError::invalid(reason, &Json::Null)
+    }
+
     /// Returns the reason with an excerpt of the query.
     pub fn message(&self, sql: &str) -> String {
         const EXCERPT_CHARS: usize = 30;
@@ -53,7 +58,7 @@ impl PlanError {
 
 impl From<Error> for PlanError {
     fn from(error: Error) -> PlanError {
-        PlanError { reason: error.summary(), offset: None, is_final: true }
+        PlanError::fatal(error.summary())
     }
 }
 

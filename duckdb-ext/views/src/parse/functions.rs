@@ -5,9 +5,8 @@ use std::collections::HashMap;
 use serde_json::Value as Json;
 
 use super::error::{PlanError, PlanResult};
-use super::executor::Executor;
 use super::tree::{arguments, children, columns, items, text};
-use maniac_host::Session;
+use maniac_host::{Executor, Session};
 use maniac_model::error::Result;
 use maniac_model::sql::Sql;
 

@@ -1,12 +1,12 @@
 //! Calls DuckDB's parser and printer through an [`Executor`].
 
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 
 use super::error::{PlanError, PlanResult};
-use super::executor::Executor;
-use super::tree::text;
+use super::tree::{children_mut, text};
+use maniac_host::{Executor, parse_queries, print_query};
 use maniac_model::error::{Error, Result};
-use maniac_model::sql::{Sql, literal, sql};
+use maniac_model::sql::Sql;
 
 /// Converts between SQL text and syntax trees.
 pub struct Parser<'s> {
@@ -37,37 +37,18 @@ impl<'s> Parser<'s> {
             tree["condition"] = self.parse("SELECT true")?["node"]["select_list"][0].take();
         }
         let is_join = text(tree, "type") == "JOIN" && text(tree, "ref_type") != "CROSS";
-        match tree {
-            Json::Array(items) => items.iter_mut().try_for_each(|item| self.replace_cross_joins(item, false)),
-            Json::Object(fields) => fields.values_mut().try_for_each(|field| self.replace_cross_joins(field, is_join)),
-            _ => Ok(()),
-        }
+        children_mut(tree).try_for_each(|child| self.replace_cross_joins(child, is_join))
     }
 
     fn parse(&self, sql: &str) -> PlanResult<Json> {
-        let tree = self.executor.value(&sql!("SELECT json_serialize_sql({})::VARCHAR", literal(sql)))?;
-        let mut tree: Json = serde_json::from_str(&tree.unwrap_or_default()).map_err(|error| PlanError {
-            reason: error.to_string(),
-            offset: None,
-            is_final: true,
+        const NOT_A_QUERY: &str = "the query must be one SELECT statement, and a PIVOT must list its values with IN";
+        let mut statements = parse_queries(self.executor, sql)?.map_err(|error| {
+            let reason = if error.is_not_a_query { NOT_A_QUERY } else { &error.message };
+            PlanError { offset: error.offset, ..PlanError::fatal(reason) }
         })?;
-        if tree.get("error").and_then(Json::as_bool) == Some(true) {
-            let offset = text(&tree, "position").parse().ok();
-            let reason = match text(&tree, "error_message") {
-                message if message.starts_with("Only SELECT statements") => {
-                    "the query must be one SELECT statement, and a PIVOT must list its values with IN"
-                }
-                message => message,
-            };
-            return Err(PlanError { reason: reason.to_string(), offset, is_final: true });
-        }
-        match tree.get_mut("statements").and_then(Json::as_array_mut).map(std::mem::take).unwrap_or_default() {
-            statements if statements.len() == 1 => Ok(statements.into_iter().next().unwrap_or_default()),
-            statements => Err(PlanError {
-                reason: format!("a view needs exactly one query; got {}", statements.len()),
-                offset: None,
-                is_final: true,
-            }),
+        match statements.len() {
+            1 => Ok(statements.remove(0)),
+            count => Err(PlanError::fatal(format!("a view needs exactly one query; got {count}"))),
         }
     }
 
@@ -94,18 +75,12 @@ impl<'s> Parser<'s> {
             tree["alias"] = alias;
             return Ok(());
         }
-        match tree {
-            Json::Array(items) => items.iter_mut().try_for_each(|item| self.cast_numbers(item)),
-            Json::Object(fields) => fields.values_mut().try_for_each(|field| self.cast_numbers(field)),
-            _ => Ok(()),
-        }
+        children_mut(tree).try_for_each(|child| self.cast_numbers(child))
     }
 
     /// Prints a query.
     pub fn query(&self, statement: &Json) -> Result<Sql> {
-        let tree = json!({"error": false, "statements": [statement]}).to_string();
-        let text = self.executor.value(&sql!("SELECT json_deserialize_sql({}::JSON)", literal(&tree)))?;
-        Ok(Sql::unchecked(text.unwrap_or_default()))
+        print_query(self.executor, statement)
     }
 
     /// Prints an expression without its alias.

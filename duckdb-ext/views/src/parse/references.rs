@@ -2,9 +2,10 @@
 
 use serde_json::Value as Json;
 
-use maniac_host::Session;
+use super::tree::{children, items, text};
+use maniac_host::{Session, parse_queries};
 use maniac_model::error::{Error, Result};
-use maniac_model::sql::{Sql, ident, literal, sql};
+use maniac_model::sql::{Sql, ident, sql};
 
 /// A table that a query reads.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,15 +26,11 @@ pub struct Reference {
 /// # Errors
 /// Returns [`Error::Input`] unless `sql` is one valid SELECT.
 pub fn references(session: &Session, sql: &str) -> Result<Vec<Reference>> {
-    let tree = session.value(&sql!("SELECT json_serialize_sql({})::VARCHAR", literal(sql)))?.unwrap_or_default();
-    let tree: Json = serde_json::from_str(&tree).map_err(|error| Error::input(error.to_string()))?;
-    if let Some(message) = tree.get("error_message").and_then(Json::as_str) {
-        return Err(Error::input(format!("the query can't be run: {message}")));
+    match parse_queries(session, sql)?.as_deref() {
+        Ok([statement]) => Ok(tables_in(statement)),
+        Ok(_) => Err(Error::input("give one SELECT statement")),
+        Err(error) => Err(Error::input(format!("the query can't be run: {}", error.message))),
     }
-    if tree.get("statements").and_then(Json::as_array).map_or(0, Vec::len) != 1 {
-        return Err(Error::input("give one SELECT statement"));
-    }
-    Ok(tables_in(&tree))
 }
 
 /// Returns the tables that a syntax tree reads, without its own common table expressions.
@@ -95,33 +92,27 @@ struct Finder {
 
 impl Finder {
     fn walk(&mut self, tree: &Json) {
-        match tree {
-            Json::Array(items) => items.iter().for_each(|item| self.walk(item)),
-            Json::Object(fields) => {
-                let in_scope = self.local.len();
-                // Each CTE sees the earlier ones, and a recursive CTE also sees itself.
-                self.local.extend(fields.get("cte_name").and_then(Json::as_str).map(str::to_ascii_lowercase));
-                let locals = fields.get("cte_map").and_then(|map| map.get("map")).and_then(Json::as_array);
-                for local in locals.into_iter().flatten() {
-                    local.get("value").into_iter().for_each(|query| self.walk(query));
-                    self.local.extend(local.get("key").and_then(Json::as_str).map(str::to_ascii_lowercase));
-                }
-                self.found.extend(self.reference(fields));
-                fields.iter().filter(|(name, _)| *name != "cte_map").for_each(|(_, field)| self.walk(field));
-                self.local.truncate(in_scope);
-            }
-            _ => {}
+        let Json::Object(fields) = tree else { return children(tree).for_each(|item| self.walk(item)) };
+        let in_scope = self.local.len();
+        // Each CTE sees the earlier ones, and a recursive CTE also sees itself.
+        self.local.extend(tree["cte_name"].as_str().map(str::to_ascii_lowercase));
+        for local in items(&tree["cte_map"], "map") {
+            self.walk(&local["value"]);
+            self.local.extend(local["key"].as_str().map(str::to_ascii_lowercase));
         }
+        self.found.extend(self.reference(tree));
+        fields.iter().filter(|(name, _)| *name != "cte_map").for_each(|(_, field)| self.walk(field));
+        self.local.truncate(in_scope);
     }
 
-    fn reference(&self, fields: &serde_json::Map<String, Json>) -> Option<Reference> {
-        let text = |name: &str| fields.get(name).and_then(Json::as_str).unwrap_or_default().to_string();
+    fn reference(&self, node: &Json) -> Option<Reference> {
+        let text = |name: &str| text(node, name).to_string();
         let (catalog, schema, table) = (text("catalog_name"), text("schema_name"), text("table_name"));
         let is_local = schema.is_empty() && self.local.contains(&table.to_ascii_lowercase());
         if text("type") != "BASE_TABLE" || is_local {
             return None;
         }
-        let offset = usize::try_from(fields.get("query_location")?.as_u64()?).ok()?;
+        let offset = usize::try_from(node["query_location"].as_u64()?).ok()?;
         Some(Reference { catalog, schema, table, offset, has_alias: !text("alias").is_empty() })
     }
 }

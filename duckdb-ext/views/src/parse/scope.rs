@@ -5,13 +5,13 @@ use std::collections::HashMap;
 use serde_json::Value as Json;
 
 use super::error::{PlanError, PlanResult};
+use super::from_item::{FromItem, Relation};
 use super::functions::{Functions, calls};
-use super::source::{Relation, Source};
-use super::tree::{argument_mut, column, columns, items, normalized, qualifier, text};
+use super::tree::{argument_mut, children_mut, column, columns, items, normalized, qualifier, text};
 
 pub struct Scope<'f> {
     functions: &'f Functions,
-    pub sources: Vec<Source>,
+    pub sources: Vec<FromItem>,
     /// The relation of each source. Plans omit these, so that adding a column changes no plan.
     pub tables: Vec<Relation>,
     /// The USING columns in lower case, each with the indexes of its left and right source.
@@ -149,11 +149,7 @@ impl<'f> Scope<'f> {
     }
 
     fn check_within(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
-        match tree {
-            Json::Array(items) => items.iter_mut().try_for_each(|item| self.check_part(item, context)),
-            Json::Object(fields) => fields.values_mut().try_for_each(|field| self.check_part(field, context)),
-            _ => Ok(()),
-        }
+        children_mut(tree).try_for_each(|child| self.check_part(child, context))
     }
 
     /// JSON's `->` is also parsed as a lambda. Only the enclosing function distinguishes the two.

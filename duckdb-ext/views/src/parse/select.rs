@@ -7,10 +7,10 @@
 use serde_json::Value as Json;
 
 use super::error::{PlanError, PlanResult};
+use super::from_item::{Equality, FromItem, OuterJoin, Relation, Size};
 use super::functions::{Functions, lateral_columns};
 use super::parser::Parser;
 use super::scope::{Groups, Scope};
-use super::source::{Equality, OuterJoin, Relation, Size, Source};
 use super::tree::{column, has_collation, items, normalized, rename_tables, text};
 use maniac_model::sql::Sql;
 
@@ -36,7 +36,7 @@ pub enum Grouping {
 
 #[derive(Clone, Debug)]
 pub struct Select {
-    pub sources: Vec<Source>,
+    pub sources: Vec<FromItem>,
     /// The FROM clause, with a `PLACEHOLDER` for each table.
     pub from: Sql,
     pub filter: Option<Sql>,
@@ -171,7 +171,7 @@ impl Reader<'_> {
         if alias.is_empty() || self.scope.sources_of(&node["function"]).is_empty() {
             return Err(PlanError::needs_steps());
         }
-        self.scope.sources.push(Source { table: String::new(), alias, outer_join: None });
+        self.scope.sources.push(FromItem { table: String::new(), alias, outer_join: None });
         self.scope.tables.push(Relation { name: String::new(), columns, from: None, size: Size::Table });
         Ok(())
     }
@@ -191,7 +191,7 @@ impl Reader<'_> {
         let placeholder = format!("{PLACEHOLDER}{}", self.scope.sources.len());
         node["alias"] = Json::from(alias.as_str());
         rename_tables(node, &mut |_, _, _| Ok(Some(placeholder.clone())))?;
-        self.scope.sources.push(Source { table: relation.name.clone(), alias, outer_join: None });
+        self.scope.sources.push(FromItem { table: relation.name.clone(), alias, outer_join: None });
         self.scope.tables.push(relation);
         Ok(())
     }

@@ -22,6 +22,14 @@ pub fn children(tree: &Json) -> impl Iterator<Item = &Json> {
     tree.as_array().into_iter().flatten().chain(tree.as_object().into_iter().flat_map(|fields| fields.values()))
 }
 
+/// Like [`children`], for editing them.
+pub fn children_mut(tree: &mut Json) -> Box<dyn Iterator<Item = &mut Json> + '_> {
+    match tree {
+        Json::Object(fields) => Box::new(fields.values_mut()),
+        other => Box::new(other.as_array_mut().into_iter().flatten()),
+    }
+}
+
 /// Returns the arguments of a function call.
 pub fn arguments(node: &Json) -> Vec<&Json> {
     match node.get("children").and_then(Json::as_array) {
@@ -42,11 +50,7 @@ pub fn rewrite_method_calls(tree: &mut Json) {
     if text(tree, "class") == "FUNCTION" {
         rewrite_method_call(tree);
     }
-    match tree {
-        Json::Array(items) => items.iter_mut().for_each(rewrite_method_calls),
-        Json::Object(fields) => fields.values_mut().for_each(rewrite_method_calls),
-        _ => {}
-    }
+    children_mut(tree).for_each(rewrite_method_calls);
 }
 
 fn rewrite_method_call(call: &mut Json) {
@@ -111,14 +115,10 @@ pub fn normalized(node: &Json) -> Json {
 }
 
 fn remove_offsets(node: &mut Json) {
-    match node {
-        Json::Array(items) => items.iter_mut().for_each(remove_offsets),
-        Json::Object(fields) => {
-            fields.retain(|name, _| !name.starts_with("query_location"));
-            fields.values_mut().for_each(remove_offsets);
-        }
-        _ => {}
+    if let Json::Object(fields) = node {
+        fields.retain(|name, _| !name.starts_with("query_location"));
     }
+    children_mut(node).for_each(remove_offsets);
 }
 
 /// Maps a table's qualifier, name and node to its new name. `None` keeps the table.
@@ -126,25 +126,21 @@ pub type Renaming<'r> = &'r mut dyn FnMut(&str, &str, &Json) -> PlanResult<Optio
 
 /// Renames the tables that a query reads. The old name becomes the default alias.
 pub fn rename_tables(node: &mut Json, each: Renaming<'_>) -> PlanResult<()> {
-    match node {
-        Json::Array(items) => items.iter_mut().try_for_each(|item| rename_tables(item, each)),
-        Json::Object(_) if text(node, "type") == "BASE_TABLE" => {
-            let prefix = [text(node, "catalog_name"), text(node, "schema_name")].join(".");
-            let name = text(node, "table_name").to_string();
-            let Some(to) = each(prefix.trim_matches('.'), &name, node)? else { return Ok(()) };
-            if text(node, "alias").is_empty() {
-                node["alias"] = Json::from(name);
-            }
-            (node["catalog_name"], node["schema_name"]) = (Json::from(""), Json::from(""));
-            node["table_name"] = Json::from(to.as_str());
-            if let Some(qualified) = node.get_mut("qualified_name") {
-                *qualified = json!({"path": [to]});
-            }
-            Ok(())
-        }
-        Json::Object(fields) => fields.values_mut().try_for_each(|field| rename_tables(field, each)),
-        _ => Ok(()),
+    if text(node, "type") != "BASE_TABLE" {
+        return children_mut(node).try_for_each(|child| rename_tables(child, each));
     }
+    let prefix = [text(node, "catalog_name"), text(node, "schema_name")].join(".");
+    let name = text(node, "table_name").to_string();
+    let Some(to) = each(prefix.trim_matches('.'), &name, node)? else { return Ok(()) };
+    if text(node, "alias").is_empty() {
+        node["alias"] = Json::from(name);
+    }
+    (node["catalog_name"], node["schema_name"]) = (Json::from(""), Json::from(""));
+    node["table_name"] = Json::from(to.as_str());
+    if let Some(qualified) = node.get_mut("qualified_name") {
+        *qualified = json!({"path": [to]});
+    }
+    Ok(())
 }
 
 /// Returns true if a tree has a COLLATE anywhere.

@@ -5,7 +5,7 @@ use serde_json::{Value as Json, json};
 use super::aggregation::{Aggregate, AggregateKind, Aggregation, sum_type};
 use super::column::Column;
 use crate::parse::functions::Functions;
-use crate::parse::tree::{arguments, column, has_unnamed_field, normalized, text};
+use crate::parse::tree::{arguments, children_mut, column, has_unnamed_field, normalized, text};
 use maniac_model::sql::Sql;
 
 /// Classifies an aggregate with this number of arguments. Returns `None` if it is not additive.
@@ -62,16 +62,11 @@ impl<'f> Calls<'f> {
                 return Err("a column uses more than group keys and aggregates".to_string());
             }
         }
-        match tree {
-            Json::Array(items) => {
-                items.iter().map(|item| self.take(item)).collect::<Result<Vec<_>, _>>().map(Json::from)
-            }
-            Json::Object(fields) => {
-                let fields = fields.iter().map(|(name, field)| Ok((name.clone(), self.take(field)?)));
-                fields.collect::<Result<serde_json::Map<_, _>, String>>().map(Json::from)
-            }
-            other => Ok(other.clone()),
+        let mut taken = tree.clone();
+        for child in children_mut(&mut taken) {
+            *child = self.take(child)?;
         }
+        Ok(taken)
     }
 
     /// Records an aggregate call and returns its index.

@@ -9,7 +9,7 @@
 
 use super::affected_keys::all;
 use super::step_plan::{JoinedRows, StepPlan};
-use crate::parse::source::OuterJoin;
+use crate::parse::from_item::OuterJoin;
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
 use maniac_sink::Target;
@@ -98,9 +98,8 @@ impl TableDelta<'_> {
 
     /// Returns the statements that append the delta of the join to the table `into`. With `is_new`,
     /// they create that table.
-    pub fn statements(&self, joined: &JoinedRows, into: &Sql, is_new: bool) -> Vec<Sql> {
+    pub fn statements(&self, joined: &JoinedRows, into: &Sql, mut is_new: bool) -> Vec<Sql> {
         let mut statements = Vec::new();
-        let mut is_new = is_new;
         for position in self.positions(joined) {
             let table = |index| self.table_at(joined, position, index);
             let alias = ident(&joined.sources[position].alias);
@@ -110,20 +109,17 @@ impl TableDelta<'_> {
                     statements.push(self.collect_neighbors(joined, outer_join, &alias));
                     let outer = ident(&joined.sources[outer_join.outer].alias);
                     let join_keys = self.join_keys(outer_join, &alias);
+                    let matches = has_changed_keys(outer_join, |(outer, _)| outer);
                     // Filtering the right side of another LEFT JOIN would produce false NULL rows,
                     // so the condition then applies after the join.
                     let filters_after_join = joined.sources[outer_join.outer].outer_join.is_some();
-                    let condition = filters_after_join
-                        .then(|| sql!("EXISTS (SELECT 1 FROM {join_keys} WHERE {})", join_condition(outer_join)));
+                    let condition =
+                        filters_after_join.then(|| sql!("EXISTS (SELECT 1 FROM {join_keys} WHERE {matches})"));
                     let part = |sign: &'static str, weight: &'static str| {
                         let table = |index| match index {
                             index if index == position => sql!("(SELECT * FROM {NEIGHBORS} WHERE {WEIGHT} {sign} 0)"),
                             index if index == outer_join.outer && !filters_after_join => {
-                                sql!(
-                                    "(SELECT * FROM {} AS {outer} SEMI JOIN {join_keys} ON {})",
-                                    table(index),
-                                    join_condition(outer_join)
-                                )
+                                sql!("(SELECT * FROM {} AS {outer} SEMI JOIN {join_keys} ON {matches})", table(index))
                             }
                             index => table(index),
                         };
@@ -132,10 +128,7 @@ impl TableDelta<'_> {
                     sql!("{} UNION ALL {}", part(">=", "1"), part("<=", "-1"))
                 }
             };
-            statements.push(match std::mem::take(&mut is_new) {
-                true => sql!("CREATE OR REPLACE TEMP TABLE {into} AS {rows}"),
-                false => sql!("INSERT INTO {into} {rows}"),
-            });
+            statements.push(append(into, &rows, std::mem::take(&mut is_new)));
         }
         statements
     }
@@ -147,18 +140,13 @@ impl TableDelta<'_> {
         let read = self.columns_where(|name| joined.reads_column(table, name));
         let compared = self.columns_where(|name| joined.matches_by(table, name)).iter().map(qualified).joined(", ");
         let (columns, own) = (read.iter().joined(", "), read.iter().map(qualified));
-        let same = outer_join
-            .keys
-            .iter()
-            .enumerate()
-            .map(|(index, (_, inner))| sql!("({inner}) {} _maniac_l.l{index}", outer_join.operator));
         sql!(
             "CREATE OR REPLACE TEMP TABLE {NEIGHBORS} AS SELECT DISTINCT ON ({compared}) {}, 0 AS {WEIGHT} \
              FROM {} AS {alias} SEMI JOIN {} ON {} WHERE {} UNION ALL SELECT {columns}, {WEIGHT} FROM {}",
             own.joined(", "),
             self.name(),
             self.join_keys(outer_join, alias),
-            same.joined(" AND "),
+            has_changed_keys(outer_join, |(_, inner)| inner),
             self.is_unchanged(alias),
             self.delta
         )
@@ -171,21 +159,24 @@ impl TableDelta<'_> {
     }
 }
 
-fn join_condition(outer_join: &OuterJoin) -> Sql {
-    let same = outer_join
-        .keys
-        .iter()
+/// Returns the condition that one `side` of a LEFT JOIN's equalities has the keys of a changed row.
+fn has_changed_keys(OuterJoin { keys, operator, .. }: &OuterJoin, side: fn(&(Sql, Sql)) -> &Sql) -> Sql {
+    keys.iter()
+        .map(side)
         .enumerate()
-        .map(|(index, (outer, _))| sql!("({outer}) {} _maniac_l.l{index}", outer_join.operator));
-    same.joined(" AND ")
+        .map(|(index, key)| sql!("({key}) {} _maniac_l.l{index}", *operator))
+        .joined(" AND ")
 }
 
 /// Returns the statement that appends `rows` to `DELTA`, or creates it if `is_new`.
 pub fn append_delta(rows: &Sql, weight: i32, is_new: bool) -> Sql {
-    let rows = sql!("SELECT *, {weight} AS {WEIGHT} FROM {rows}");
+    append(DELTA, &sql!("SELECT *, {weight} AS {WEIGHT} FROM {rows}"), is_new)
+}
+
+fn append(table: &Sql, query: &Sql, is_new: bool) -> Sql {
     match is_new {
-        true => sql!("CREATE OR REPLACE TEMP TABLE {DELTA} AS {rows}"),
-        false => sql!("INSERT INTO {DELTA} {rows}"),
+        true => sql!("CREATE OR REPLACE TEMP TABLE {table} AS {query}"),
+        false => sql!("INSERT INTO {table} {query}"),
     }
 }
 

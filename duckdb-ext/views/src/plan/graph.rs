@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::step_plan::{Cost, StepPlan, substitute_tables};
-use crate::parse::source::Size;
+use crate::parse::from_item::Size;
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::Target;
 

@@ -8,14 +8,14 @@ use super::planner::Planner;
 use super::step_plan::{Class, Shape, StepPlan};
 use super::view_plan::ViewPlan;
 use crate::parse::error::{PlanError, PlanResult};
-use crate::parse::source::Size;
+use crate::parse::from_item::Size;
 use maniac_model::schema::partition_keys;
 use maniac_model::sql::{Sql, ident, sql};
 
 /// Returns a plan whose last step stores the view's own columns under the view's own name. A view
 /// that stores the state of aggregates, or has hidden steps, gets one more step for that.
 pub fn partitioned(planner: &Planner<'_>, mut plan: ViewPlan, terms: &[String], prefix: &str) -> PlanResult<ViewPlan> {
-    let refusal = |reason: &str| PlanError { reason: format!("partition_by: {reason}"), offset: None, is_final: true };
+    let refusal = |reason: &str| PlanError::fatal(format!("partition_by: {reason}"));
     if !planner.target.has_partitions() {
         return Err(refusal("only tables in a lake have partitions: attach the mirror with lake := '...'"));
     }

@@ -8,14 +8,14 @@ use super::column::{Column, null_row};
 use super::split::split;
 use super::step_plan::{Class, Cost, JoinedRows, Shape, StepPlan, substitute_tables};
 use crate::parse::error::{PlanError, PlanResult};
-use crate::parse::executor::Executor;
+use crate::parse::from_item::Relation;
 use crate::parse::functions::Functions;
 use crate::parse::parser::Parser;
 use crate::parse::references::tables_in;
 use crate::parse::select::{self, Grouping, PLACEHOLDER, Select};
-use crate::parse::source::Relation;
 use crate::parse::tree::{self, has_table_function, items, normalized, operands, rename_tables, text};
-use maniac_host::TextRow;
+use maniac_host::{Executor, TextRow};
+use maniac_model::error::{DatabaseCause, Error};
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_sink::Target;
 
@@ -38,7 +38,6 @@ pub struct Planner<'p> {
 
 /// The maintenance of a step.
 struct Strategy {
-    class: Class,
     reason: String,
     joined: Vec<JoinedRows>,
     shape: Shape,
@@ -68,7 +67,7 @@ impl Planner<'_> {
             false => self.describe(&substitute_tables(&query, &|index| self.from(&reads[index]))),
         };
         let columns = match (described, &foreign) {
-            (Err(error), Some(foreign)) if error.reason.contains("does not exist") => {
+            (Err(error), Some(foreign)) if error.database_cause() == Some(&DatabaseCause::MissingObject) => {
                 return Err(PlanError { is_final: true, ..foreign.clone() });
             }
             (columns, _) => columns?,
@@ -83,8 +82,13 @@ impl Planner<'_> {
     /// Gives the result of `unplanned` its delta rules. The class is `Whole` if the query has one
     /// group, which every change would recompute.
     pub fn incremental(&self, statement: &Json, whole: StepPlan) -> PlanResult<StepPlan> {
-        let Strategy { class, mut reason, joined, shape, is_cross_join, is_single_group } =
+        let Strategy { mut reason, joined, shape, is_cross_join, is_single_group } =
             self.strategy(&statement["node"], &whole.columns)?;
+        let class = match &shape {
+            Shape::Groups { keys, .. } if keys.is_empty() => Class::Whole,
+            Shape::Groups { .. } => Class::Groups,
+            _ => Class::Additive,
+        };
         let scan = match &shape {
             _ if is_cross_join => Some("; a join has no equality, so its cost follows the data"),
             _ if is_single_group && class == Class::Groups => Some("; every change recomputes its only group"),
@@ -105,16 +109,14 @@ impl Planner<'_> {
     }
 
     fn strategy(&self, node: &Json, columns: &[Column]) -> PlanResult<Strategy> {
-        let parser = self.parser;
         if text(node, "type") != "SELECT_NODE" {
             return self.union(node, columns);
         }
         let select = self.select(node, columns)?;
         let is_constant = |key: &usize| tree::columns(&select.items[*key].tree).is_empty();
         let is_single_group = matches!(&select.grouping, Grouping::By(keys) if keys.iter().all(is_constant));
-        let strategy = |class, reason: &str, joined, shape| {
+        let strategy = |reason: &str, joined, shape| {
             Ok(Strategy {
-                class,
                 reason: reason.to_string(),
                 joined,
                 shape,
@@ -122,41 +124,26 @@ impl Planner<'_> {
                 is_single_group,
             })
         };
-        let mut listed = select.items.iter().map(|item| &item.tree);
+        let listed = select.items.iter().map(|item| &item.tree);
         let Grouping::By(keys) = &select.grouping else {
-            return strategy(
-                Class::Additive,
-                ROWS,
-                vec![joined_of(&select, expressions(parser, &mut listed)?)],
-                Shape::Rows,
-            );
+            return strategy(ROWS, vec![joined_of(&select, self.expressions(listed)?)], Shape::Rows);
         };
-        let reason = match self.aggregation(parser, &select, keys)? {
+        let reason = match self.aggregation(&select, keys)? {
             Ok((joined, aggregation)) => {
-                return strategy(
-                    Class::Additive,
-                    "it uses only counts, sums, min and max",
-                    joined,
-                    Shape::Aggregation(aggregation),
-                );
+                return strategy("it uses only counts, sums, min and max", joined, Shape::Aggregation(aggregation));
             }
             Err(reason) => reason,
         };
-        let row = expressions(parser, &mut keys.iter().map(|index| &select.items[*index].tree))?;
+        let row = self.expressions(keys.iter().map(|index| &select.items[*index].tree))?;
         // GROUP BY would read a bare number as a column position.
         let cast = |text: &Sql| text.parse::<i128>().map_or(text.clone(), |_| sql!("CAST({text} AS VARCHAR)"));
         let mut clauses =
             if row.is_empty() { Sql::default() } else { sql!(" GROUP BY {}", row.iter().map(cast).joined(", ")) };
         if let Some(having) = &select.having {
-            clauses.push(sql!(" HAVING {}", parser.expression(having)?));
+            clauses.push(sql!(" HAVING {}", self.parser.expression(having)?));
         }
-        let shape = Shape::Groups { columns: expressions(parser, &mut listed)?, clauses, keys: keys.clone() };
-        strategy(
-            if keys.is_empty() { Class::Whole } else { Class::Groups },
-            &reason,
-            vec![joined_of(&select, row)],
-            shape,
-        )
+        let shape = Shape::Groups { columns: self.expressions(listed)?, clauses, keys: keys.clone() };
+        strategy(&reason, vec![joined_of(&select, row)], shape)
     }
 
     fn union(&self, node: &Json, columns: &[Column]) -> PlanResult<Strategy> {
@@ -167,7 +154,7 @@ impl Planner<'_> {
             if select.grouping != Grouping::None {
                 return Err(PlanError::needs_steps());
             }
-            let row = expressions(self.parser, &mut select.items.iter().map(|item| &item.tree))?;
+            let row = self.expressions(select.items.iter().map(|item| &item.tree))?;
             let row = row.iter().zip(columns).map(|(text, column)| sql!("CAST({text} AS {})", column.data_type));
             joined.push(joined_of(&select, row.collect()));
             is_cross_join |= select.is_cross_join;
@@ -176,22 +163,14 @@ impl Planner<'_> {
             true => ("duplicate rows are counted", Shape::Aggregation(Aggregation::of_rows(columns))),
             false => (ROWS, Shape::Rows),
         };
-        Ok(Strategy {
-            class: Class::Additive,
-            reason: reason.to_string(),
-            joined,
-            shape,
-            is_cross_join,
-            is_single_group: false,
-        })
+        Ok(Strategy { reason: reason.to_string(), joined, shape, is_cross_join, is_single_group: false })
     }
 
     /// Analyzes a SELECT. LEFT JOIN keys are cast to the type in which the join compares them,
     /// because '1' and '01' may match the same number.
     fn select(&self, node: &Json, columns: &[Column]) -> PlanResult<Select> {
-        let parser = self.parser;
-        let mut select = select::read(parser, self.functions, &|name| self.relation(name), node)?;
-        if select.items.len() != columns.len() || self.unnests_fields(parser, &select)? {
+        let mut select = select::read(self.parser, self.functions, &|name| self.relation(name), node)?;
+        if select.items.len() != columns.len() || self.unnests_fields(&select)? {
             return Err(PlanError::not_incremental(
                 "an expression that makes columns of its own is not incremental: name each",
                 node,
@@ -218,10 +197,9 @@ impl Planner<'_> {
     }
 
     /// Returns true if `unnest` expands a struct. Such a column ignores its alias.
-    fn unnests_fields(&self, parser: &Parser<'_>, select: &Select) -> PlanResult<bool> {
+    fn unnests_fields(&self, select: &Select) -> PlanResult<bool> {
         let plain = select.items.iter().filter(|item| !item.is_aggregate).map(|item| &item.tree);
-        let joined =
-            joined_of(select, expressions(parser, &mut plain.filter(|tree| text(tree, "function_name") == "unnest"))?);
+        let joined = joined_of(select, self.expressions(plain.filter(|tree| text(tree, "function_name") == "unnest"))?);
         if joined.row.is_empty() {
             return Ok(false);
         }
@@ -274,28 +252,31 @@ impl Planner<'_> {
     }
 
     /// Returns the result columns of a query.
-    pub fn describe(&self, query: &Sql) -> PlanResult<Vec<Column>> {
+    pub fn describe(&self, query: &Sql) -> Result<Vec<Column>, Error> {
         columns_of(query, |sql| self.executor.query(sql))
     }
 
     /// Describes a query that may read files. Rows of NULLs stand for the relations in `reads`,
     /// because another connection does not see their uncommitted schema changes.
-    fn describe_separately(&self, query: &Sql, reads: &[String]) -> PlanResult<Vec<Column>> {
+    fn describe_separately(&self, query: &Sql, reads: &[String]) -> Result<Vec<Column>, Error> {
         let inputs = reads.iter().map(|name| self.describe(&sql!("FROM {}", self.from(name))));
-        let inputs = inputs.collect::<PlanResult<Vec<_>>>()?;
+        let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
         columns_of(&substitute_tables(query, &|index| null_row(&inputs[index])), |sql| {
             self.executor.query_separately(sql)
         })
     }
 
-    fn describe_joined(&self, joined: &JoinedRows) -> PlanResult<Vec<Column>> {
+    fn expressions<'t>(&self, trees: impl Iterator<Item = &'t Json>) -> Result<Vec<Sql>, Error> {
+        trees.map(|tree| self.parser.expression(tree)).collect()
+    }
+
+    fn describe_joined(&self, joined: &JoinedRows) -> Result<Vec<Column>, Error> {
         self.describe(&joined.select(&joined.columns("1"), &|index| self.from(&joined.sources[index].table), None))
     }
 
     /// Plans an additive aggregation. The inner error says why groups must be recomputed instead.
     fn aggregation(
         &self,
-        parser: &Parser<'_>,
         select: &Select,
         keys: &[usize],
     ) -> PlanResult<Result<(Vec<JoinedRows>, Aggregation), String>> {
@@ -309,28 +290,21 @@ impl Planner<'_> {
         };
         let arguments = calls.arguments.clone();
         let row: Vec<&Json> = keys.iter().map(|index| &select.items[*index].tree).chain(&arguments).collect();
-        let joined = joined_of(select, expressions(parser, &mut row.iter().copied())?);
+        let joined = joined_of(select, self.expressions(row.iter().copied())?);
         let types = self.describe_joined(&joined)?;
-        let output = expressions(parser, &mut listed.iter())?;
-        let having = having.map(|tree| parser.expression(&tree)).transpose()?;
+        let output = self.expressions(listed.iter())?;
+        let having = having.map(|tree| self.parser.expression(&tree)).transpose()?;
         let aggregation = match calls.aggregation(&types, output, having) {
             Ok(aggregation) => aggregation,
             Err(reason) => return Ok(Err(reason)),
         };
-        let parts = split(parser, select, (&joined, &aggregation), (&row, &types))?;
+        let parts = split(self.parser, select, (&joined, &aggregation), (&row, &types))?;
         let aggregation = Aggregation { positions: keys.to_vec(), is_split: parts.is_some(), ..aggregation };
         Ok(Ok((parts.unwrap_or_else(|| vec![joined]), aggregation)))
     }
 }
 
-fn expressions(parser: &Parser<'_>, trees: &mut dyn Iterator<Item = &Json>) -> PlanResult<Vec<Sql>> {
-    trees.map(|tree| Ok(parser.expression(tree)?)).collect()
-}
-
-fn columns_of(
-    query: &Sql,
-    run: impl FnOnce(&Sql) -> maniac_model::error::Result<Vec<TextRow>>,
-) -> PlanResult<Vec<Column>> {
+fn columns_of(query: &Sql, run: impl FnOnce(&Sql) -> Result<Vec<TextRow>, Error>) -> Result<Vec<Column>, Error> {
     let rows = run(&sql!("SELECT column_name, column_type FROM (DESCRIBE {query})"))?;
     let columns = rows.into_iter().filter_map(|row| match <[Option<String>; 2]>::try_from(row) {
         Ok([Some(name), Some(data_type)]) => Some(Column { name, data_type: Sql::unchecked(data_type) }),

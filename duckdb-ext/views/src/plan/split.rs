@@ -13,9 +13,9 @@ use super::aggregation::{AggregateKind, Aggregation};
 use super::column::Column;
 use super::step_plan::JoinedRows;
 use crate::parse::error::PlanResult;
+use crate::parse::from_item::FromItem;
 use crate::parse::parser::Parser;
 use crate::parse::select::Select;
-use crate::parse::source::Source;
 use crate::parse::tree::{arguments, columns, qualifier, text};
 use maniac_model::sql::sql;
 
@@ -44,12 +44,12 @@ pub fn split(
     }
     let mut from = select.from_tree.clone();
     from["join_type"] = "INNER".into();
-    let sources = [others, &[Source { outer_join: None, ..last.clone() }]].concat();
+    let sources = [others, &[FromItem { outer_join: None, ..last.clone() }]].concat();
     Ok(Some(vec![outer, JoinedRows { sources, from: parser.tables(&from)?, ..joined.clone() }]))
 }
 
 /// Returns true if the expression must be NULL when all columns of `source` are NULL.
-fn is_null_without(tree: &Json, source: &Source) -> bool {
+fn is_null_without(tree: &Json, source: &FromItem) -> bool {
     match text(tree, "class") {
         "COLUMN_REF" => is_of(tree, source),
         "CAST" => is_null_without(&tree["child"], source),
@@ -60,6 +60,6 @@ fn is_null_without(tree: &Json, source: &Source) -> bool {
     }
 }
 
-fn is_of(column: &Json, source: &Source) -> bool {
+fn is_of(column: &Json, source: &FromItem) -> bool {
     qualifier(column).is_some_and(|alias| alias.eq_ignore_ascii_case(&source.alias))
 }

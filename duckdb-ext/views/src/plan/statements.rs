@@ -133,7 +133,7 @@ impl Statements<'_> {
 
     /// Returns the statements that make `rows` the content of `groups`, for display.
     pub fn explain_rewrite(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> Vec<Sql> {
-        let writes = [self.delete_places(), self.insert_rows(NET)];
+        let writes = [self.delete_by_rowid(), self.insert_rows(NET)];
         [self.difference(rows, groups), writes].concat()
     }
 
@@ -204,7 +204,7 @@ impl Statements<'_> {
     }
 
     /// Returns the statement that deletes one copy of each row that a difference removes.
-    pub fn delete_places(&self) -> Sql {
+    pub fn delete_by_rowid(&self) -> Sql {
         sql!("DELETE FROM {} WHERE rowid IN (SELECT place FROM {REMOVED})", self.backing_table())
     }
 

@@ -12,8 +12,8 @@
 
 use super::aggregation::Aggregation;
 use super::column::{Column, null_row, stored_type};
+use crate::parse::from_item::{FromItem, Relation, Size};
 use crate::parse::select::PLACEHOLDER;
-use crate::parse::source::{Relation, Size, Source};
 use maniac_model::schema::{MirrorColumn, MirrorTable};
 use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
 use maniac_sink::Target;
@@ -79,7 +79,7 @@ impl Cost {
 /// A filtered join, and the expressions that are read from each of its rows.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JoinedRows {
-    pub sources: Vec<Source>,
+    pub sources: Vec<FromItem>,
     pub from: Sql,
     pub filter: Option<Sql>,
     pub row: Vec<Sql>,
@@ -286,7 +286,7 @@ impl StepPlan {
     }
 
     /// Plans whose state has a different layout or meaning get different names, so that a table
-    /// of an earlier release is rebuilt.
+    /// of another plan is rebuilt.
     fn hidden_table_name(&self, name: &str) -> String {
         let is_split = matches!(&self.shape, Shape::Aggregation(aggregation) if aggregation.is_split);
         let floats = if self.has_float_sums() { "float_" } else { "" };

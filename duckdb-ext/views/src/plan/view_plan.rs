@@ -10,9 +10,9 @@ use super::planner::Planner;
 use super::step_plan::{Class, RUNS_ON_READ, StepPlan};
 use crate::decompose::{Freedom, decompose};
 use crate::parse::error::{PlanError, PlanResult, refuse};
+use crate::parse::from_item::{Relation, Size};
 use crate::parse::functions::{FunctionKind, calls, check_functions};
 use crate::parse::select::PLACEHOLDER;
-use crate::parse::source::{Relation, Size};
 use crate::parse::tree::{aliases, has_collation, has_table_function, items, rewrite_method_calls, text};
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{Joined, Sql, ident, sql};
@@ -234,7 +234,7 @@ fn check_names(columns: &[Column]) -> PlanResult<()> {
         let other = columns[..index].iter().any(|other| other.name.eq_ignore_ascii_case(&column.name));
         if other || column.name.eq_ignore_ascii_case("rowid") {
             let reason = format!("a column called {} needs another name: give it one with AS", column.name);
-            return Err(PlanError { reason, offset: None, is_final: true });
+            return Err(PlanError::fatal(reason));
         }
     }
     Ok(())

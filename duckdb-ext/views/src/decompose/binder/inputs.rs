@@ -96,11 +96,10 @@ impl<'p> Binder<'p> {
 
     fn join(&mut self, node: &'p Json) -> PlanResult<(Input, Namespace)> {
         let (style, join_type) = (text(node, "ref_type"), text(node, "join_type"));
+        let refusal =
+            |kind: &str| PlanError::not_incremental(format!("{} joins are not incremental", kind.to_lowercase()), node);
         if !["REGULAR", "CROSS", "NATURAL"].contains(&style) {
-            return Err(PlanError::not_incremental(
-                format!("{} joins are not incremental", style.to_lowercase()),
-                node,
-            ));
+            return Err(refusal(style));
         }
         let (left, left_names) = self.input(&node["left"])?;
         // A subquery on the right may read the columns on the left.
@@ -142,12 +141,7 @@ impl<'p> Binder<'p> {
                 let on = if join_type == "SEMI" { exists } else { Expr::call(Operator::Strict, "NOT $0", &[&exists]) };
                 (join(JoinKind::Inner, left, Input::Nothing, vec![on]), left_names)
             }
-            other => {
-                return Err(PlanError::not_incremental(
-                    format!("{} joins are not incremental", other.to_lowercase()),
-                    node,
-                ));
-            }
+            other => return Err(refusal(other)),
         })
     }
 }

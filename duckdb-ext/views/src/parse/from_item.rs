@@ -29,7 +29,7 @@ pub enum Size {
 
 /// One occurrence of a table in a FROM clause.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Source {
+pub struct FromItem {
     /// Empty for a table function over the sources before it, which has no placeholder.
     pub table: String,
     pub alias: String,
@@ -62,7 +62,7 @@ impl Relation {
     }
 }
 
-impl Source {
+impl FromItem {
     pub fn is_function(&self) -> bool {
         self.table.is_empty()
     }
@@ -70,7 +70,12 @@ impl Source {
 
 impl OuterJoin {
     /// Keeps the equalities with one left source, preferably one that is not itself outer-joined.
-    pub fn new(parser: &Parser<'_>, mut keys: Vec<Equality>, sources: &[Source], node: &Json) -> PlanResult<OuterJoin> {
+    pub fn new(
+        parser: &Parser<'_>,
+        mut keys: Vec<Equality>,
+        sources: &[FromItem],
+        node: &Json,
+    ) -> PlanResult<OuterJoin> {
         keys.retain(|key| !sources[key.source].is_function());
         let is_null_safe = keys.iter().all(|key| key.is_null_safe);
         keys.retain(|key| key.is_null_safe == is_null_safe);

@@ -1,11 +1,13 @@
-//! The planner's only access to DuckDB, so that tests can replay recorded results.
+//! Abstracts the queries of parsers and planners, so that tests can replay recorded results.
 
-use maniac_host::sessions::Lease;
-use maniac_host::{Session, TextRow};
 use maniac_model::error::Result;
 use maniac_model::sql::Sql;
 
-/// Runs read-only queries whose columns are all VARCHAR.
+use crate::catalog_cache::TextRow;
+use crate::session::Session;
+use crate::sessions::Lease;
+
+/// Runs read-only queries whose columns are all VARCHAR. Each method fails if its query does.
 pub trait Executor {
     /// Returns the rows of a query.
     fn query(&self, query: &Sql) -> Result<Vec<TextRow>>;
