@@ -139,10 +139,10 @@ proto-generate:
 	cargo run --locked --manifest-path tools/protogen/Cargo.toml -- $(PROTO)/raft.proto $(BUILD)/protogen
 	@rustfmt --edition 2024 --config-path rustfmt.toml $(BUILD)/protogen/maniac.rs
 
-bench: ## every benchmark with a tenth of its work: target/bench/quick/RESULTS.md
+bench: ## run every benchmark with a tenth of its work, into target/bench/quick/
 	MANIAC_BENCH_SCALE=10 bench/run.sh
 
-bench-full: ## every benchmark in full, for hours: bench/RESULTS.md, which is kept
+bench-full: ## run every benchmark in full, for half an hour, and generate docs/performance.md
 	bench/run.sh
 
 torture: setup build ## run the sweeps in full, with new seeds, for MINUTES=30; ONLY=lake or SUITES='a b' selects some

@@ -15,7 +15,7 @@ import sys
 import time
 
 MANIAC, LITESTREAM = pathlib.Path(sys.argv[1]).resolve().parent / "bin/maniac", os.environ["MANIAC_LITESTREAM"]
-MEGABYTES = 2000 // int(os.environ.get("MANIAC_BENCH_SCALE", 1))
+MEGABYTES = 1000 // int(os.environ.get("MANIAC_BENCH_SCALE", 1))
 READING = """json_object('sensor', lower(hex(randomblob(16))), 'type', 'temperature', 'degrees', random() % 4000,
     'charge', i % 100, 'software', '2.' || (i % 9), 'room', printf('hall %d, level %d', i % 37, i % 11),
     'flags', json_array('wired', 'verified', 'inside'), 'status', 'the periodic reading has been taken')"""

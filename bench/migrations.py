@@ -13,7 +13,7 @@ import sys
 import time
 
 EXTENSION, DIRECTORY = sys.argv[1], pathlib.Path(sys.argv[2]) / "run"
-ROWS = 10_000_000 // int(os.environ.get("MANIAC_BENCH_SCALE", 1))
+ROWS = 2_500_000 // int(os.environ.get("MANIAC_BENCH_SCALE", 1))
 RATE = 500
 SCRIPT = """CREATE TABLE new(id INTEGER PRIMARY KEY, customer INTEGER NOT NULL, amount INTEGER NOT NULL, note TEXT);
 INSERT INTO new SELECT id, customer, amount * 100, note FROM orders;
@@ -103,13 +103,9 @@ def measure(written, migrated, rows):
 def main():
     print(f"## Online migration\n\nA table is rebuilt with a new index, beside a writer of {RATE} commits a second.\n")
     print("| rows | engine | longest commit, ms | p99, ms | commits | migration, s | private memory, MB |\n|---|---|---|---|---|---|---|")
-    ratios = []
-    for rows in ROWS // 4, ROWS:
-        plain, online, control = results = [measure(*names, rows) for names in NAMES.values()]
-        for engine, (stall, p99, commits, seconds, memory) in zip(NAMES, results):
-            print(f"| {rows:,} | {engine} | {stall * 1000:,.0f} | {p99 * 1000:.1f} | {commits:,} | {seconds:.1f} | {memory:.0f} |")
-        ratios.append(f"- {rows:,} rows: the longest stall is 1/{plain[0] / online[0]:.0f} of SQLite's (the control's is 1/{plain[0] / control[0]:.0f}), and the migration takes {online[3] / plain[3]:.2f}x as long.")
-    print("", *ratios, sep="\n")
+    for engine, names in NAMES.items():
+        stall, p99, commits, seconds, memory = measure(*names, ROWS)
+        print(f"| {ROWS:,} | {engine} | {stall * 1000:,.0f} | {p99 * 1000:.1f} | {commits:,} | {seconds:.1f} | {memory:.0f} |")
 
 
 if __name__ == "__main__":

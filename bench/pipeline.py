@@ -1,9 +1,6 @@
-"""Measures the delay and the cost of SQLite -> three Raft nodes -> a mirror, and prints Markdown.
+"""Measures the lag and the cost of SQLite -> three Raft nodes -> a mirror, and prints Markdown.
 
 Usage: pipeline.py EXTENSION DIRECTORY
-
-MANIAC_BASELINE may name the `dist` directory of another build, whose DuckDB extension is measured
-in the same run.
 """
 
 import concurrent.futures
@@ -22,15 +19,20 @@ import time
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "sql-tests/hosts"))
 from lake_catalog import DIST, TOOLS, open_store  # noqa: E402
 
-IS_FULL = os.environ.get("MANIAC_BENCH_SCALE", "1") == "1"
-BUILDS = {"baseline": os.environ.get("MANIAC_BASELINE"), "this build": DIST}
-BUILDS = {name: os.path.abspath(dist) for name, dist in BUILDS.items() if dist}
-# The full duration includes a maintenance.
-RATE, SECONDS, MAX_AGE = 200, 75 if IS_FULL else 10, 10
-# The tiers are those of `tiered := true`, in words that a baseline knows.
+SCALE = int(os.environ.get("MANIAC_BENCH_SCALE", 1))
+#: Each load has a source, a limit in transactions a second, and its seconds. The longest one is that
+#: of the design goals, and includes a maintenance of the lake.
+LOADS = [
+    ("cluster", 100, 15),
+    ("cluster", 200, 75),
+    ("cluster", 400, 15),
+    ("cluster", None, 15),
+    ("local store", 2000, 15),
+    ("local store", None, 15),
+]
 MIRRORS = {
     "a lake": ("lake", "lake := 'lake'"),
-    "tiers": ("mirror", "lake := 'lake', hot_for := 0, flush_interval := '5 seconds', flush_rows := 1000000"),
+    "tiers": ("mirror", "lake := 'lake', tiered := true"),
     "native tables": ("mirror", "database := 'mirror'"),
 }
 SCHEMA = """
@@ -59,10 +61,10 @@ def query(sql):
     return db.execute(sql).fetchall()
 
 
-def sell(rate):
+def sell(rate, seconds):
     """Returns the transactions a second that it has reached."""
     start, count, pick = time.monotonic(), 0, random.Random(1).randint
-    while (now := time.monotonic()) < start + SECONDS:
+    while (now := time.monotonic()) < start + seconds:
         if (early := start + count / rate - now) > 0:
             time.sleep(early)
         customer, product = pick(1, 200_000), pick(1, 5000)
@@ -73,7 +75,7 @@ def sell(rate):
         db.execute("UPDATE products SET stock = stock - 2 WHERE id = ?", [product])
         db.execute("COMMIT")
         count += 1
-    return count / SECONDS
+    return count / seconds
 
 
 def start_cluster(nodes):
@@ -91,69 +93,66 @@ def start_cluster(nodes):
     return f"maniac://{','.join(addresses)}/main?cache_dir={os.getcwd()}/cache"
 
 
-def attach(dist, mirror, source):
+def attach(mirror, source):
     global duck
     sys.path.insert(0, str(TOOLS.parent / "hosts/1.5.5"))
     import duckdb
 
     database, options = MIRRORS[mirror]
     duck = duckdb.connect("mirror.duckdb", config={"allow_unsigned_extensions": "true"})
-    duck.execute(f"""LOAD '{TOOLS}/ducklake.duckdb_extension'; LOAD '{dist}/maniac.duckdb_extension';
+    duck.execute(f"""SET enable_progress_bar = false;
+        LOAD '{TOOLS}/ducklake.duckdb_extension'; LOAD '{DIST}/maniac.duckdb_extension';
         ATTACH 'ducklake:catalog.ducklake' AS lake (DATA_PATH 'files');
         CALL maniac_attach('{source}', schema := 'shop', {options}); USE {database}.shop""")
 
 
-def observe():
-    """Returns the ages and the durations of the answers, and the cores without the asking thread."""
+def observe(seconds):
+    """Returns the lags and the durations of the answers, and the cores without the asking thread."""
     background = lambda: time.process_time() - time.thread_time()
-    start, before, ages, durations = time.monotonic(), background(), [], []
-    while (asked := time.monotonic()) < start + SECONDS:
+    start, before, lags, durations = time.monotonic(), background(), [], []
+    while (asked := time.monotonic()) < start + seconds:
         [(newest,)] = duck.execute("SELECT max(clock) FROM orders").fetchall()
-        ages.append(max(0, asked - max(newest, start)))
+        lags.append(max(0, asked - max(newest, start)))
         durations.append(time.monotonic() - asked)
         time.sleep(0.1)
-    return statistics.quantiles(ages, n=100, method="inclusive"), statistics.median(durations), (background() - before) / SECONDS
+    return statistics.quantiles(lags, n=100, method="inclusive"), statistics.median(durations), (background() - before) / seconds
 
 
 def digest():
     return duck.execute(f"CALL maniac_wait('shop', timeout := '10 minutes'); {DIGEST}").fetchall()
 
 
-def measure(dist, mirror, rate, has_cluster):
+def measure(mirror, source, limit, seconds):
+    """Returns the cells of the measured columns."""
     with tempfile.TemporaryDirectory(dir=sys.argv[2]) as directory:
         os.chdir(directory)
         with new_process() as leader, new_process() as second, new_process() as third, new_process() as analyst:
-            if not has_cluster:
+            if source == "cluster":
+                url = start_cluster([leader, second, third])
+            else:
+                url = "node1.maniac"
                 leader.submit(open_node, 1, f"PRAGMA synchronous = OFF; {SCHEMA}").result()
-            analyst.submit(attach, dist, mirror, start_cluster([leader, second, third]) if has_cluster else "node1.maniac").result()
-            sold, observed = leader.submit(sell, rate), analyst.submit(observe)
-            reached, (ages, duration, cores) = sold.result(), observed.result()
+            analyst.submit(attach, mirror, url).result()
+            sold, observed = leader.submit(sell, limit or math.inf, seconds), analyst.submit(observe, seconds)
+            rate, (lags, duration, cores) = sold.result(), observed.result()
             assert analyst.submit(digest).result() == leader.submit(query, DIGEST).result(), "the mirror differs"
-    return reached, ages[98], f"{reached:,.0f} | {ages[49] * 1e3:,.0f}, {ages[98] * 1e3:,.0f} | {duration * 1e3:.0f} | {cores:.2f} |"
+    return f"{rate:,.0f} | {lags[49] * 1e3:,.0f} | {lags[98] * 1e3:,.0f} | {duration * 1e3:.0f} | {cores:.2f}"
 
 
 def main():
-    header = "| transactions a second | age p50, p99 (ms) | query (ms) | cores |\n|---|---|--:|--:|--:|--:|"
-    print(f"""## From a cluster into a lake
+    print("""## The pipeline
 
-A shop writes on the leader of three Raft nodes for {SECONDS} s. Each transaction adds an order with two
-lines, and updates a customer and a product. DuckDB follows the cluster's URL, and is asked for the
-newest order about ten times a second. The cores are DuckDB's, without the asking thread.
+A shop writes on the leader of three Raft nodes, or to a local store without fsync. Each transaction
+adds an order with two lines, and updates a customer and a product. The limit and the rate are in
+transactions a second. DuckDB is asked for the newest order about ten times a second, and the lag is
+the age of that order when the query starts. The cores are DuckDB's, without the asking thread.
 
-| mirror | build {header}""")
+| mirror | source | limit | seconds | rate | lag p50, ms | lag p99, ms | query, ms | cores |
+|---|---|--:|--:|--:|--:|--:|--:|--:|""")
     for mirror in MIRRORS:
-        for build, dist in BUILDS.items():
-            print(f"| {mirror} | {build} | {measure(dist, mirror, RATE, True)[2]}", flush=True)
-    print(f"""
-For the highest rate, the shop writes to a local store without fsync, as fast as it can. That rate
-is halved until 99% of the answers are at most {MAX_AGE} s old.
-
-| mirror | limited by {header}""")
-    for mirror in MIRRORS:
-        rate = math.inf
-        while (result := measure(BUILDS["this build"], mirror, rate, False))[1] > MAX_AGE:
-            rate = result[0] / 2
-        print(f"| {mirror} | {'the writer' if rate == math.inf else 'the mirror'} | {result[2]}", flush=True)
+        for source, limit, full_seconds in LOADS:
+            seconds = max(3, full_seconds // SCALE)
+            print(f"| {mirror} | {source} | {limit or 'none'} | {seconds} | {measure(mirror, source, limit, seconds)} |", flush=True)
 
 
 if __name__ == "__main__":

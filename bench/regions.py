@@ -91,7 +91,7 @@ def write_during(work, writer, names):
 def main():
     print("## A cluster across regions\n")
     if os.geteuid():
-        return print("This benchmark was skipped, because network namespaces need root.")
+        sys.exit("regions: network namespaces need root")
     os.chdir(tempfile.mkdtemp(dir=sys.argv[2]))
     network = Network()
     network.round_trip.value = ROUND_TRIP

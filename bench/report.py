@@ -1,109 +1,113 @@
-"""One page of all figures: reads results/*.md in a directory, and writes RESULTS.md, results.json and charts/*.svg there.
+"""Generates docs/performance.md and the README's figures from the results in bench/results/.
 
-Usage: report.py DIRECTORY
+Usage: report.py
+
+In the template performance.md.in, each `{{ call }}` is replaced with the result of a function of
+this file. The README gets the part between the template's two comments.
 """
 
-import json
 import pathlib
 import re
-import sys
+import statistics
 
-import matplotlib
-
-matplotlib.use("svg")
-# Text stays text, and the same figures give the same file.
-matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "maniac", "legend.fontsize": "small"})
-from matplotlib import pyplot  # noqa: E402
-
-INTRODUCTION = """# Results
-
-Written by `bench/run.sh`: `make bench-full` measures everything again. The same figures are in
-[results.json](results.json). Each section ends with its command, its commit and its machine.
-Sections are measured at different times on a noisy machine, so compare only within one.
-"""
+ROOT = pathlib.Path(__file__).resolve().parent.parent
+RESULTS = ROOT / "bench/results"
+MIRRORS = "native tables", "tiers", "a lake"
+MISSING = "not measured"
+README_PART = re.compile(r"<!-- figures -->.*<!-- end of figures -->", re.DOTALL)
 
 
-def numbers(cell):
-    return [float(number.replace(",", "")) for number in re.findall(r"\d[\d,]*(?:\.\d+)?", cell)]
+def result(name):
+    return (RESULTS / f"{name}.md").read_text()
 
 
-def tables(text):
-    """The tables of a page, each with its columns and its rows."""
-    for block in re.findall(r"(?:^\|.*\n)+", text, re.MULTILINE):
-        columns, _, *rows = [[cell.strip() for cell in line[1:-1].split("|")] for line in block.splitlines()]
-        yield {"columns": columns, "rows": [[{"text": cell, "numbers": numbers(cell)} for cell in row] for row in rows]}
+def cells(line):
+    return [cell.strip() for cell in line[1:-1].split("|")]
 
 
-def rows(area, column):
-    """The rows of an area's tables that have a column, as the first cell's text and the cells by their columns."""
-    having = [table for table in area["tables"] if column in table["columns"]]
-    return [(row[0]["text"].replace("`", ""), dict(zip(table["columns"], row))) for table in having for row in table["rows"]]
+def values(name, column, row=""):
+    """Returns the numbers of a column in the rows that match the regular expression `row`.
+
+    A row is matched as the first heading of its table, a colon, and its cells with commas between
+    them. Raises LookupError if no row matches, so that a changed benchmark cannot go unnoticed.
+    """
+    found = []
+    for table in re.findall(r"(?:^\|.*\n)+", result(name), re.MULTILINE):
+        columns, _, *rows = map(cells, table.splitlines())
+        if column in columns:
+            found += [each[columns.index(column)] for each in rows if re.search(row, f"{columns[0]}: {', '.join(each)}")]
+    if not found:
+        raise LookupError(f"{name}.md has no column {column!r} in a row that matches {row!r}")
+    return [float(number.replace(",", "")) for cell in found for number in re.findall(r"\d[\d,]*(?:\.\d+)?", cell)]
 
 
-def series(cells, pattern):
-    """The number in the name of each column that matches, and the first one in its cell."""
-    filled = [(name, cell) for name, cell in cells.items() if re.fullmatch(pattern, name) and cell["numbers"]]
-    return [numbers(name)[0] for name, _ in filled], [cell["numbers"][0] for _, cell in filled]
+def rounded(number, unit="x"):
+    digits = 0 if number >= 10 else 2 if unit == "x" and number < 3 else 1
+    return f"{number:,.{digits}f}".removesuffix(".0") + unit
 
 
-def frontier(area, axes):
-    for (name, writing), (_, asking) in zip(rows(area, "transactions/s"), rows(area, "queries/s")):
-        clients = [column for column in writing | asking if " : " in column]
-        points = [tuple(cells[at]["numbers"][0] if at in cells else 0 for cells in (writing, asking)) for at in clients]
-        best = [one for one in points if not any(other != one and other[0] >= one[0] and other[1] >= one[1] for other in points)]
-        axes.plot(*zip(*sorted(best)), marker="o", label=name)
-    axes.set(title="HATtrick: the frontier", xlabel="transactions a second", ylabel="queries a second")
+def span(name, column, row="", unit="x"):
+    """Returns one value, or the range of several."""
+    found = sorted(values(name, column, row))
+    return " to ".join(dict.fromkeys(rounded(number, unit) for number in found[:1] + found[-1:])) or MISSING
 
 
-def freshness(area, axes):
-    for name, cells in rows(area, "p95"):
-        percents, ages = series(cells, r"p\d+")
-        axes.plot(ages, percents, marker="o", label=name)
-    axes.set(title="HATtrick: how old answers are", xlabel="ms", ylabel="percent of the queries", xscale="symlog")
-    axes.set_xlim(left=0)
+def spread(name, column, row=""):
+    """Returns three cells: the maximum, the median and the minimum."""
+    found = values(name, column, row)
+    return " | ".join(rounded(pick(found)) if found else MISSING for pick in (max, statistics.median, min))
 
 
-def branch_creation(area, axes):
-    for name, cells in rows(area, "creating a branch, us"):
-        middle, least, _ = cells["creating a branch, us"]["numbers"]
-        axes.bar(name, middle, yerr=[[middle - least], [0]], label=f"a database of {name}")
-    axes.set(title="Creating a branch: the median, and the least", ylabel="us")
+def quote(name, pattern):
+    """Returns the first group of a regular expression in a result."""
+    return re.search(pattern, result(name))[1]
 
 
-CHARTS = {
-    "hattrick": [frontier, freshness],
-    "store": [branch_creation],
-}
+def by_mirror(name, column, row, unit):
+    return " | ".join(span(name, column, f"{mirror}, {row}", unit) for mirror in MIRRORS)
 
 
-def draw(chart, area, directory):
-    """Returns the Markdown that shows it."""
-    figure, axes = pyplot.subplots(figsize=(10, 4.5), layout="constrained")
-    # There are ten colours, and some charts have more lines.
-    axes.set_prop_cycle(pyplot.cycler(linestyle=["-", "--"]) * pyplot.rcParams["axes.prop_cycle"])
-    chart(area, axes)
-    if not axes.has_data():
-        sys.exit(f"report.py: the results have nothing for the chart {chart.__name__}")
-    figure.legend(loc="outside right upper")
-    path = f"charts/{chart.__name__}.svg"
-    figure.savefig(directory / path, metadata={"Date": None, "Creator": None})
-    return f"![{axes.get_title()}]({path})\n"
+def judged(text, is_met):
+    return text if is_met else f"{text} (missed)"
 
 
-def main(directory):
-    (directory / "charts").mkdir(exist_ok=True)
-    areas, sections = {}, []
-    for page in sorted((directory / "results").glob("*.md")):
-        # Its links are relative to its folder.
-        text = re.sub(r"\]\((?!\w+:|#)", "](results/", page.read_text())
-        commands = [" ".join(lines.split()) for lines in re.findall(r"^Command: ((?:.+\n)+)", text, re.MULTILINE)]
-        areas[page.stem] = area = {"measured": commands, "tables": list(tables(text))}
-        sections += [text, *(draw(chart, area, directory) for chart in CHARTS.get(page.stem, []))]
-    losses = (pathlib.Path(__file__).parent / "losses.md").read_text()
-    (directory / "RESULTS.md").write_text("\n".join([INTRODUCTION, "#" + losses, *sections]))
-    lines = [f"{json.dumps(name)}: {json.dumps(area)}" for name, area in areas.items()]
-    (directory / "results.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
+def delay_goal(percentile, goal_ms):
+    """Returns the cells of the goal and of each mirror. A delay is the lag plus the query's time."""
+    row = [rounded(goal_ms, " ms")]
+    for mirror in MIRRORS:
+        columns = "rate", f"lag {percentile}, ms", "query, ms"
+        [rate], [lag], [query] = (values("pipeline", column, f"{mirror}, cluster, 200,") for column in columns)
+        assert rate >= 195, f"the pipeline reached only {rate} transactions a second: repeat it on an idle machine"
+        row.append(judged(rounded(lag + query, " ms"), lag + query <= goal_ms))
+    return " | ".join(row)
+
+
+def speed_goal(query, goal):
+    """Returns the cells of the goal and of each mirror."""
+    speeds = (values("analytics", "speed", f"{mirror}, {query}") for mirror in MIRRORS)
+    return " | ".join([rounded(goal), *(judged(rounded(speed[0]), speed[0] >= goal) if speed else MISSING for speed in speeds)])
+
+
+def build(name):
+    return f"{quote(name, '- Commit: (.*)')}, profile {quote(name, '- Profile: (.*)')}"
+
+
+def builds():
+    """Returns a row for each build that was measured, with links to its results."""
+    links = {}
+    for path in sorted(RESULTS.glob("*.md")):
+        links.setdefault(build(path.stem), []).append(f"[{path.stem}](../bench/results/{path.name})")
+    return "\n".join(f"| {measured} | {', '.join(names)} |" for measured, names in links.items())
+
+
+def pages():
+    """Returns the text that each page with figures should have, by its path."""
+    template, readme = (ROOT / "bench/performance.md.in").read_text(), ROOT / "README.md"
+    page = re.sub(r"\{\{ (.*?) \}\}", lambda call: eval(call[1]), template)
+    before, after = README_PART.split(readme.read_text())
+    return {ROOT / "docs/performance.md": page, readme: before + README_PART.search(page)[0] + after}
 
 
 if __name__ == "__main__":
-    main(pathlib.Path(sys.argv[1]))
+    for path, text in pages().items():
+        path.write_text(text)

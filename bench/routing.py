@@ -1,10 +1,11 @@
 """Measures the query router through the Python package. Prints Markdown.
 
 Usage: routing.py EXTENSION DIRECTORY [--details]
+
+With --details, it also lists the estimated and the measured times of each query.
 """
 
 import json
-import math
 import os
 import pathlib
 import random
@@ -123,14 +124,6 @@ def point_read_ratio(plain, routed):
     return statistics.median(seconds(routed) / seconds(plain) for _ in range(9))
 
 
-def estimate_error(connection, queries, times):
-    """Returns the mean factor between estimated and observed times, and the share of the model's decisions."""
-    routes = [json.loads(timed(connection, "SELECT maniac_route(?)", sql)[1][0][0]) for sql in queries]
-    compared = [(route, pair) for route, pair in zip(routes, times) if route["store_ms"] > 0.2]
-    errors = [abs(math.log(route[f"{route['route']}_ms"] / pair[route["route"] == "mirror"])) for route, pair in compared]
-    return math.exp(statistics.mean(errors)), statistics.mean(route["stage"] == "model" for route, _ in compared)
-
-
 os.chdir(DIRECTORY)
 plain = connect(False)
 plain.executescript(SCHEMA)
@@ -171,16 +164,6 @@ if "--details" in sys.argv:
         route = json.loads(timed(plain, "SELECT maniac_route(?)", sql)[1][0][0])
         print(*(f"{ms:7.2f}" for ms in [route["store_ms"], route["mirror_ms"], *times]), sql, file=sys.stderr)
 
-trained = connect()
-untrained_error, _ = estimate_error(trained, queries, zip(store, hinted))
-# ALL gives the training queries other shapes than the measured ones.
-for sql in workload(random.Random(2), 4 * QUERIES):
-    timed(trained, sql.replace("SELECT", "SELECT ALL", 1))
-trained_error, model_share = estimate_error(trained, queries, zip(store, hinted))
-unseen = list(workload(random.Random(3), 2000))
-decisions = [timed(trained, "SELECT maniac_route_sql(?)", f"{sql} -- {index}")[0] for index, sql in enumerate(unseen)]
-explanations = [timed(trained, "SELECT maniac_route(?)", sql)[0] for sql in unseen]
-percentiles = lambda times: "{49:.3f} ms | {98:.3f} ms".format(*statistics.quantiles(times, n=100))
 row = lambda name, times: f"| {name} | {sum(times):,.0f} ms | {statistics.median(times):.2f} ms | {sum(times) / sum(routed):.2f}x |"
 worst_time, worst_store = max(zip(routed, store), key=lambda pair: pair[0] / pair[1])
 
@@ -212,13 +195,4 @@ that uses the largest share of that bound.
 {penalties("all queries above", list(zip(routed, best)))}
 {penalties("wrong estimates: their single runs that ended in the slower engine", wrong)}
 {penalties("queries that are made to mislead, first run", list(zip(first_runs, better)))}
-{penalties("their second run, on a new connection", list(zip(second_runs, better)))}
-
-| for a statement that is new to the connection | p50 | p99 |
-|---|--:|--:|
-| the decision and the rewrite, `maniac_route_sql` | {percentiles(decisions)} |
-| `maniac_route`, which also asks a mirror that it chooses | {percentiles(explanations)} |
-
-On queries that it has not seen, the estimate for the chosen engine is off by a factor of {untrained_error:.2f} on a
-new connection, and of {trained_error:.2f} after {4 * QUERIES} other queries. The model then decides {model_share:.0%} of those
-that are not trivial.""")
+{penalties("their second run, on a new connection", list(zip(second_runs, better)))}""")

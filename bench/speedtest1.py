@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tarfile
 
-ROUNDS = 5 if os.environ.get("MANIAC_BENCH_SCALE", "1") == "1" else 1
+ROUNDS = 3 if os.environ.get("MANIAC_BENCH_SCALE", "1") == "1" else 1
 # A test that takes less than this many seconds in SQLite is too short for its own ratio.
 MIN_SECONDS = 0.05
 LOADER = """

@@ -81,7 +81,7 @@ class Crate:
 class Circles(unittest.TestCase):
     def test_no_crate_has_any(self):
         roots = [f"{folder}/src/{name}.rs" for folder in ("*", "[!.]*/*") for name in ("lib", "main")]
-        crates = [root.parent for pattern in roots for root in ROOT.glob(pattern) if root.parent != ROOT / "bench/src"]
+        crates = [root.parent for pattern in roots for root in ROOT.glob(pattern)]
         self.assertIn(ROOT / "clients/cli/src", crates)
         found = {str(crate.relative_to(ROOT)): Crate(crate).circles() for crate in crates}
         self.assertEqual({crate: circles for crate, circles in found.items() if circles}, {})

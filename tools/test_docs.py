@@ -91,7 +91,7 @@ class Docs(unittest.TestCase):
         self.assertEqual([path for path in named if not (ROOT / path).exists()], [])
 
     def test_lines_are_short(self):
-        written = [page for page in pages() if page.parent != GENERATED and page.name != "RESULTS.md"]
+        written = [page for page in pages() if page.parent != GENERATED]
         self.assertEqual([line for page in written for line in long_lines(page)], [])
 
     def test_design_notes_can_be_read_at_once(self):

@@ -75,7 +75,7 @@ fn simulate(trace: Trace, by_temperature: i64) -> (f64, usize) {
     (hits as f64 / (minutes * 10) as f64, fetched)
 }
 
-/// `--nocapture` shows the figures of bench/results/design/061-temperature.md.
+/// `--nocapture` shows the figures of the simulation.
 #[test]
 fn against_plain_age() {
     let traces: [(&str, Trace, f64); 4] = [

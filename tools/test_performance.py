@@ -1,0 +1,21 @@
+"""Tests that the published figures are those of the benchmarks' results."""
+
+import pathlib
+import sys
+import unittest
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parent.parent / "bench"))
+import report
+
+
+class Figures(unittest.TestCase):
+    def test_the_pages_are_generated_from_the_results(self):
+        for path, text in report.pages().items():
+            self.assertEqual(path.read_text(), text, "run bench/report.py")
+
+    def test_a_missing_row_is_an_error(self):
+        self.assertRaises(LookupError, report.values, "pipeline", "rate", "no such mirror")
+
+
+if __name__ == "__main__":
+    unittest.main()
