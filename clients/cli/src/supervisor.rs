@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
-use maniac_base::Kind;
+use maniac_base::{Backoff, Kind};
 use maniac_disk::threads;
 use maniac_monitor::Observer;
 
@@ -25,9 +25,8 @@ use crate::stop::Stop;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_CHECKS_PER_INTERVAL: usize = 25;
-/// The bounds of the exponential backoff between two starts.
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The delay between two starts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 /// A start delays the next one by at most this time. Parallel starts add up their buffers.
 const START_DELAY: Duration = Duration::from_millis(50);
 
@@ -221,14 +220,13 @@ fn without_panic(work: impl FnOnce() -> Result) -> Result {
 
 /// Returns when the service has started or is stopped. `failure` is that of its last check.
 fn start_with_retries(service: &mut dyn Supervised, failure: Option<Failure>) -> Result {
-    let (mut failure, mut delay) = (failure.inspect(|_| service.close()), MIN_RETRY_DELAY);
+    let (mut failure, mut backoff) = (failure.inspect(|_| service.close()), BACKOFF);
     while signals::check().is_ok() {
         if let Some(failure) = failure {
             service.report(failure)?;
-            if signals::sleep(delay).is_err() {
+            if signals::sleep(backoff.next_delay()).is_err() {
                 break;
             }
-            delay = MAX_RETRY_DELAY.min(delay * 2);
         }
         let Err(next) = without_panic(|| service.start()) else { break };
         failure = Some(next);

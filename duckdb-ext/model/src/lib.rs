@@ -2,7 +2,6 @@
 
 #![warn(missing_docs)]
 
-pub mod backoff;
 pub mod config;
 pub mod error;
 pub mod field;

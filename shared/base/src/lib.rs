@@ -2,6 +2,7 @@
 
 #![warn(missing_docs)]
 
+mod backoff;
 mod checksum;
 pub mod duration;
 mod ids;
@@ -16,6 +17,7 @@ mod unreadable;
 mod value;
 mod varint;
 
+pub use backoff::Backoff;
 pub use checksum::{Checksum, checksum, strip_checksum, with_checksum};
 pub use ids::{BranchId, PageNo, Presence, StoreId, Term, Version};
 pub use json::{JsonObject, push_json};

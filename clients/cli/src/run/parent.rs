@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
-use maniac_base::Kind;
+use maniac_base::{Backoff, Kind};
 
 use super::assignment::Assignment;
 use super::leases::Leases;
@@ -20,8 +20,8 @@ use crate::service_log::{ProblemLog, log};
 use crate::signals;
 
 const STOP_INTERVAL: Duration = Duration::from_millis(50);
-/// The bounds of the exponential backoff between two workers.
-const MIN_RESTART_DELAY: Duration = Duration::from_millis(250);
+/// The delay between two workers.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), MAX_RESTART_DELAY);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
 /// Before the application's start, and after its end, this many deaths of a worker are a failure.
 const MAX_DEATHS: u32 = 3;
@@ -94,16 +94,13 @@ impl Parent<'_> {
     /// instance has taken over.
     fn watch(&mut self, session: &Session, application: &mut Application) -> Result {
         let mut refusals = ProblemLog::new(self.context, "handover".into());
-        let (mut start_at, mut delay) = (Instant::now(), Duration::ZERO);
+        let (mut start_at, mut backoff) = (Instant::now(), BACKOFF);
         while !application.poll()? {
             if start_at <= Instant::now() && !self.poll_worker() {
-                let has_lasted = start_at.elapsed() > MAX_RESTART_DELAY;
-                delay = if has_lasted {
-                    MIN_RESTART_DELAY
-                } else {
-                    (delay * 2).clamp(MIN_RESTART_DELAY, MAX_RESTART_DELAY)
-                };
-                start_at = Instant::now() + delay;
+                if start_at.elapsed() > MAX_RESTART_DELAY {
+                    backoff = BACKOFF;
+                }
+                start_at = Instant::now() + backoff.next_delay();
             }
             let (Some((url, by)), Some(worker)) = (self.leases.request(session)?, &self.worker) else { continue };
             match worker.link.call(ToWorker::CheckHandover, HANDOVER_TIMEOUT) {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use maniac_base::Backoff;
 use maniac_monitor::{Observer, StoreReader};
 use serde_json::{Value, json};
 
@@ -19,7 +20,7 @@ use crate::supervisor::Supervised;
 /// The other services get this time to start.
 const START_DELAY: Duration = Duration::from_secs(60);
 /// The delay after a failure. It doubles, because each attempt downloads all backups.
-const MIN_RETRY_DELAY: Duration = Duration::from_secs(300);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(300), Duration::MAX);
 
 pub struct Schedule {
     context: Context,
@@ -84,8 +85,7 @@ impl Supervised for Schedule {
         let success = self.markers().filter_map(|marker| marker.metadata().ok()?.modified().ok()).min();
         self.status.lock().0 = success;
         let (interval, age) = (self.settings.interval, success.and_then(|time| time.elapsed().ok()));
-        let (mut delay, mut backoff) =
-            (interval.saturating_sub(age.unwrap_or(interval)).max(START_DELAY), MIN_RETRY_DELAY);
+        let (mut delay, mut backoff) = (interval.saturating_sub(age.unwrap_or(interval)).max(START_DELAY), BACKOFF);
         while signals::sleep(delay.min(interval)).is_ok() {
             let mut drill = Drill::new(self.settings.directory.as_deref());
             drill.configuration(&self.context, &self.config);
@@ -93,14 +93,14 @@ impl Supervised for Schedule {
                 break;
             } else if let Err(failure) = drill.finish() {
                 self.report(failure)?;
-                (delay, backoff) = (backoff, backoff.saturating_mul(2));
+                delay = backoff.next_delay();
                 continue;
             }
             // Without its marker, a store is only verified earlier after a restart.
             self.markers().for_each(|marker| drop(fs::write(marker, "\n")));
             *self.status.lock() = (Some(SystemTime::now()), None);
             log(&self.context, "info", "verify", "passed");
-            (delay, backoff) = (interval, MIN_RETRY_DELAY);
+            (delay, backoff) = (interval, BACKOFF);
         }
         Ok(())
     }

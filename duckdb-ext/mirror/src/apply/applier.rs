@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_base::Version;
-use maniac_model::backoff::Backoff;
+use maniac_base::{Backoff, Version};
 use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, Mappings};

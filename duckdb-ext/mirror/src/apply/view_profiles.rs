@@ -7,8 +7,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use maniac_base::Version;
-use maniac_model::backoff::Backoff;
+use maniac_base::{Backoff, Version};
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnProfile, MirrorTable, Representation};
 use maniac_model::source::{Commit, Source};

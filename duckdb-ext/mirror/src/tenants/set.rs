@@ -6,10 +6,9 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use maniac_base::Kind;
+use maniac_base::{Backoff, Kind};
 use maniac_disk::threads;
 use maniac_host::{CatalogCache, busy};
-use maniac_model::backoff::Backoff;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::TenantAddress;
 use maniac_sink::Target;
@@ -159,7 +158,7 @@ impl TenantSet {
                 pause = match work(&set) {
                     Ok(()) => (start.elapsed() * PAUSE_FACTOR).clamp(interval, MAX_PAUSE),
                     // `error` reports the failure.
-                    Err(_) => (pause * 2).min(MAX_PAUSE),
+                    Err(_) => Backoff::new(pause, MAX_PAUSE).delay_after(1),
                 };
             }
         };

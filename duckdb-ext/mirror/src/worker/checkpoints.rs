@@ -10,6 +10,7 @@ use std::sync::Weak;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use maniac_base::Backoff;
 use maniac_host::Session;
 use maniac_host::sessions::Sessions;
 use maniac_model::error::Result;
@@ -22,10 +23,9 @@ use crate::mirror::Mirror;
 const OVERDUE_FACTOR: u64 = 4;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
-/// The longest first pause. After an unsuccessful pause, the log must double before the next one,
+/// The limit of a pause. After an unsuccessful pause, the log must double before the next one,
 /// which may last twice as long.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const MAX_DOUBLINGS: u32 = 4;
+const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
 /// Checkpoints after a batch if necessary. Waits while another mirror of the database does so.
 pub fn run_if_overdue(sessions: &Weak<Sessions>, mirror: &Mirror, session: &Session, wal: &Wal) -> Result<()> {
@@ -56,7 +56,7 @@ pub fn run_if_overdue(sessions: &Weak<Sessions>, mirror: &Mirror, session: &Sess
     if size <= overdue || mirror.is_urgent() && size / 2 <= overdue {
         return Ok(());
     }
-    let deadline = Instant::now() + FIRST_PAUSE * (1 << attempts.failures.min(MAX_DOUBLINGS));
+    let deadline = Instant::now() + PAUSE.delay_after(attempts.failures);
     (attempts.size, attempts.failures) = (size, attempts.failures + 1);
     tracing::info!(wal_bytes = size, attempt = attempts.failures, "pausing for an overdue DuckDB checkpoint");
     while Instant::now() < deadline && !mirror.has_request() {

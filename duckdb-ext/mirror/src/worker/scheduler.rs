@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use maniac_base::Version;
+use maniac_base::{Backoff, Version};
 use maniac_model::error::Error;
 
 use crate::options::MAX_BATCH_INTERVAL;
@@ -21,8 +21,7 @@ pub const LAKE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_PER_CPU_TIME: u32 = 3;
 const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// The retry delay doubles with each consecutive failure, including the first.
-const BASE_RETRY_DELAY: Duration = Duration::from_millis(20);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(5));
 /// A mirror is idle if no batch has started for this long.
 const IDLE_AFTER: Duration = Duration::from_secs(4);
 /// After a batch, a worker keeps its thread of a pool for this long, unless another one needs it.
@@ -122,7 +121,7 @@ impl Scheduler {
                 Reaction::RetryNow
             }
             _ if error.is_final() => Reaction::GiveUp,
-            _ => Reaction::RetryAfter(BASE_RETRY_DELAY.saturating_mul(1 << failures.min(16)).min(MAX_RETRY_DELAY)),
+            _ => Reaction::RetryAfter(BACKOFF.delay_after(failures)),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use maniac_base::Backoff;
 use maniac_disk::Disk;
 use maniac_store::{Store, Task, TaskLock};
 
@@ -11,9 +12,8 @@ use super::origin;
 use crate::client::location::FetchMode;
 use crate::error::RemoteError;
 
-/// The bounds of the exponential backoff after a failure.
-const MIN_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// The delay after a failure.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// The interval at which a sleeping thread checks whether the store is still open.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -31,19 +31,18 @@ pub fn fetch_in_background(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(
     let run = move || {
         let (_lock, disk) = (lock, thread_disk);
         let is_open = || store.strong_count() > 0;
-        let mut pause = MIN_BACKOFF;
+        let mut backoff = BACKOFF;
         while is_open()
             && let Err(error) = fetch_missing(&disk, &path, &|_, _| is_open())
         {
+            let mut pause = backoff.next_delay();
             if is_open() {
                 tracing::warn!(%error, ?pause, "background download failed; retrying");
             }
-            let mut left = pause;
-            while is_open() && !left.is_zero() {
+            while is_open() && !pause.is_zero() {
                 disk.sleep(POLL_INTERVAL);
-                left = left.saturating_sub(POLL_INTERVAL);
+                pause = pause.saturating_sub(POLL_INTERVAL);
             }
-            pause = (pause * 2).min(MAX_BACKOFF);
         }
     };
     // Without the thread, pages are still fetched on demand.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use maniac_base::Kind;
+use maniac_base::{Backoff, Kind};
 use maniac_disk::File;
 use object_store::path::Path;
 use object_store::{Error, GetOptions, GetResultPayload, ObjectStore, ObjectStoreExt};
@@ -27,7 +27,7 @@ const PIECE: u64 = 256 << 10;
 /// A denied request is retried with exponential backoff, since rotated credentials take time to
 /// reach all servers. `object_store` itself retries network errors.
 const MAX_ATTEMPTS: u32 = 4;
-const PAUSE: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 /// The timeout for checking the length of an object after a failed read.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
 const SHORTER: &str = "the object is shorter than expected";
@@ -131,7 +131,7 @@ impl Download<'_> {
                 }
                 Err(Failure::Remote(error)) => {
                     tracing::debug!(object = %self.path, error = %reason(&error), "download refused; retrying");
-                    tokio::time::sleep(PAUSE * (1 << tried)).await;
+                    tokio::time::sleep(BACKOFF.delay_after(tried)).await;
                 }
             }
             tried += 1;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use maniac_base::{Kind, Version};
+use maniac_base::{Backoff, Kind, Version};
 use maniac_disk::os::ProcessLocal;
 use maniac_disk::{Condvar, Disk, threads};
 use maniac_store::{LogPosition, Remote, RemoteSetting, Retention, Store, Task, TaskLock, UploadProgress};
@@ -28,9 +28,9 @@ use crate::upload::uploader::{GRACE_MS, Uploader};
 use crate::upload::verify::{self, Depth, Verification, record_warnings};
 use crate::upload::watcher::{self, POLL_INTERVAL, Watched};
 
-/// The bounds of the exponential backoff after a failure.
+/// The delay after a failure.
+const BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, Duration::from_secs(30));
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// The maximum backoff while a caller waits for the upload.
 const URGENT_BACKOFF: Duration = Duration::from_secs(1);
 /// How long the last connection that closes waits for a bucket that is silent or keeps failing.
@@ -445,7 +445,7 @@ impl Watched for Upload {
 
 impl Upload {
     fn upload_until_idle(self: Arc<Self>) {
-        let mut pause = MIN_BACKOFF;
+        let mut backoff = BACKOFF;
         while let Some(store) = self.store.upgrade() {
             if store.check_process().is_err() || !self.is_registered() {
                 break;
@@ -489,19 +489,19 @@ impl Upload {
             drop(store);
             match sent {
                 Ok(true) => {
-                    pause = MIN_BACKOFF;
+                    backoff = BACKOFF;
                     self.sleep(interval);
                 }
                 Ok(false) if !self.has_work() && watcher::park(self.clone()) => return,
                 Ok(false) => self.sleep(POLL_INTERVAL),
                 Err(error) => {
+                    let pause = backoff.next_delay();
                     tracing::warn!(%error, backoff = ?pause, "upload failed");
                     // Jitter keeps clients that failed together from retrying together.
                     let jittered = pause
                         .mul_f64(0.5 + self.bucket.disk().random().map_or(0, |random| random % 500) as f64 / 1000.0);
                     self.bucket.disk().sleep(jittered.min(URGENT_BACKOFF));
                     self.sleep(jittered.saturating_sub(URGENT_BACKOFF));
-                    pause = (pause * 2).min(MAX_BACKOFF);
                 }
             }
         }
