@@ -105,7 +105,7 @@ def options():
         line = early.stderr.readline()
         early.kill()
     assert "retrying" in line and "secret" not in line, line
-    fails(lambda: of_sql(db, "e1:1:2"), "is not a position")
+    fails(lambda: of_sql(db, "e2:1:2"), "is not a position")
     fails(lambda: of_sql(db, of_sql(db)[3].position + "1"), "differs from the store's")
     fails(lambda: of_sql(db, 5, 2), "backwards")
     fails(lambda: of_sql(db, None, None, None, None, "t"), "JSON array")

@@ -166,10 +166,10 @@ def other_tables_are_undisturbed():
     assert publish() == [("t", "r", {"id": 1, "v": "row 1"})]
 
 
-def older_position():
+def stored_position():
     db, path = filled(), pathlib.Path(File.url)
     lines = maniac("publish", SHOP, "-", "--once", "--format", "stored").splitlines(keepends=True)
-    path.write_text("".join(lines[:3]).replace('"e2:', '"e1:').replace("-se:", ":"))
+    path.write_text("".join(lines[:3]))
     db.executescript("UPDATE t SET v = x'00'; ALTER TABLE t ADD paid BOOLEAN DEFAULT 1; DELETE FROM t WHERE id = 1")
     assert "another format" in maniac("publish", SHOP, path, "--format", "connect", code=4)
     for mode in "initial", "when_needed", "always":

@@ -64,11 +64,9 @@ pub enum RemoteError {
     /// Objects are lost, but an older version can still be restored.
     #[error("{cause}. Version {newest_intact} is the newest restorable version: restore that one")]
     Incomplete { cause: Box<RemoteError>, newest_intact: Version },
-    /// The bucket needs a newer build.
-    #[error(
-        "{url} was written by a newer Maniac (format {found}): this one reads formats up to {supported}; upgrade Maniac"
-    )]
-    NewerFormat { url: String, found: u32, supported: u32 },
+    /// The bucket needs another version of Maniac.
+    #[error("{url} has format {found}, and this Maniac reads format {supported}: use the version that wrote it")]
+    OtherFormat { url: String, found: u32, supported: u32 },
     /// The bucket does not cover the requested version or time.
     #[error("{url} has nothing at {asked}: its history spans from version {oldest} to version {newest}")]
     OutOfRange { url: String, asked: String, oldest: Version, newest: Version },
@@ -128,7 +126,7 @@ impl RemoteError {
             RemoteError::Corrupt { .. } | RemoteError::CorruptStore { .. } | RemoteError::Incomplete { .. } => {
                 Kind::Corrupt
             }
-            RemoteError::NewerFormat { .. } => Kind::NewerFormat,
+            RemoteError::OtherFormat { .. } => Kind::NewerFormat,
             RemoteError::Interrupted { .. } => Kind::Interrupted,
             RemoteError::ConcurrentUpload { .. } | RemoteError::Leased { .. } | RemoteError::NotUploaded { .. } => {
                 Kind::Busy

@@ -34,6 +34,7 @@ pub use client::probe::{has_backup, probe};
 pub use client::runtime::new_runtime;
 pub use erase::erase;
 pub use error::RemoteError;
+pub use format::DecodeError;
 pub use restore::freshness::{Freshness, replica_failure};
 pub use restore::replica::replica;
 pub use restore::staging::restore;

@@ -9,8 +9,9 @@
 
 use maniac_base::{PageNo, checksum};
 use maniac_crypto::{MasterKey, NONCE, Nonce, Purpose};
+use maniac_remote::DecodeError;
 
-pub const FORMAT: u32 = 1;
+const FORMAT: u32 = 1;
 pub const HEADER: usize = 52;
 const MAGIC: &[u8; 4] = b"MNSY";
 const SNAPSHOT_MAGIC: &[u8; 4] = b"MNSS";
@@ -59,11 +60,6 @@ pub struct Header {
     pub part: u32,
 }
 
-pub enum Defect {
-    Corrupt(&'static str),
-    Newer(u32),
-}
-
 impl Header {
     pub fn part_name(&self, part: u32) -> String {
         match self.is_snapshot {
@@ -82,18 +78,18 @@ impl Header {
     }
 
     /// Decodes the start of an object, without verifying its checksum.
-    pub fn decode(object: &[u8]) -> Result<Header, Defect> {
+    pub fn decode(object: &[u8]) -> Result<Header, DecodeError> {
         let bytes = object
             .first_chunk::<HEADER>()
             .filter(|bytes| bytes.starts_with(MAGIC) || bytes.starts_with(SNAPSHOT_MAGIC));
-        let bytes = bytes.ok_or(Defect::Corrupt("it does not start with a header"))?;
+        let bytes = bytes.ok_or(DecodeError::Corrupt("it does not start with a header"))?;
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         let page_size = u32_at(40);
         if u32_at(4) > FORMAT {
-            return Err(Defect::Newer(u32_at(4)));
+            return Err(DecodeError::OtherFormat(u32_at(4), FORMAT));
         } else if !page_size.is_power_of_two() || !(512..=MAX_PAGE_SIZE).contains(&(page_size as usize)) {
-            return Err(Defect::Corrupt("its page size is invalid"));
+            return Err(DecodeError::Corrupt("its page size is invalid"));
         }
         let position = Position { sequence: u64_at(8), id: u64_at(16) };
         Ok(Header {
@@ -108,10 +104,10 @@ impl Header {
     }
 
     /// Decodes the header of a whole object, and verifies its checksum.
-    pub fn verify(object: &[u8]) -> Result<Header, Defect> {
+    pub fn verify(object: &[u8]) -> Result<Header, DecodeError> {
         match object.split_last_chunk::<CHECKSUM>() {
             Some((content, sum)) if checksum(content).to_le_bytes() == *sum => Header::decode(content),
-            _ => Err(Defect::Corrupt("it does not match its checksum")),
+            _ => Err(DecodeError::Corrupt("it does not match its checksum")),
         }
     }
 }
@@ -153,16 +149,16 @@ impl Pages {
     }
 
     /// Decodes an object that [`Header::verify`] has accepted.
-    pub fn decode(object: &[u8], key: Option<&MasterKey>) -> Result<Pages, Defect> {
+    pub fn decode(object: &[u8], key: Option<&MasterKey>) -> Result<Pages, DecodeError> {
         let (header, body) = object[..object.len() - CHECKSUM].split_at(HEADER);
         let decrypt = |key: &MasterKey| {
             let (nonce, encrypted) = body.split_first_chunk::<NONCE>()?;
             key.shared_key().cipher(Purpose::Sync, nonce).decrypt(*nonce, header, encrypted).ok()
         };
-        let decrypted = key.map(|key| decrypt(key).ok_or(Defect::Corrupt("it has been altered"))).transpose()?;
+        let decrypted = key.map(|key| decrypt(key).ok_or(DecodeError::Corrupt("it has been altered"))).transpose()?;
         let mut pages = Vec::with_capacity(PART_BYTES + PAGE_PREFIX + MAX_PAGE_SIZE);
         zstd_safe::decompress(&mut pages, decrypted.as_deref().unwrap_or(body))
-            .map_err(|_| Defect::Corrupt("it cannot be decompressed"))?;
+            .map_err(|_| DecodeError::Corrupt("it cannot be decompressed"))?;
         Ok(Pages(pages))
     }
 }

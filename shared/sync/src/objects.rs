@@ -9,7 +9,7 @@ use maniac_remote::{RemoteError, ShouldContinue};
 use maniac_store::{Snapshot, Store, Transaction};
 
 use crate::error::{Result, SyncError};
-use crate::format::{self, Defect, HEADER, Header, PART_BYTES, Pages, Position};
+use crate::format::{HEADER, Header, PART_BYTES, Pages, Position};
 use crate::location::Location;
 use crate::tracking::label;
 
@@ -94,8 +94,7 @@ impl Objects<'_> {
         for part in 0..header.part {
             let name = header.part_name(part);
             let object = self.location.bucket.get(&name, self.should_continue)?;
-            let (object, _) =
-                object.ok_or_else(|| unreadable(&self.location, &name, Defect::Corrupt("it is missing")))?;
+            let (object, _) = object.ok_or_else(|| self.location.bucket.corrupt(&name, "it is missing"))?;
             self.write_pages(&mut transaction, &name, &object, &Header { part, ..*header })?;
             (self.progress)(u64::from(part + 1) * PART_BYTES as u64, u64::from(header.part + 1) * PART_BYTES as u64);
         }
@@ -105,15 +104,16 @@ impl Objects<'_> {
     }
 
     fn write_pages(&self, transaction: &mut Transaction, name: &str, object: &[u8], expected: &Header) -> Result<()> {
-        let failed = |defect| unreadable(&self.location, name, defect);
+        let bucket = &self.location.bucket;
+        let failed = |why| bucket.unreadable(name, why);
         if Header::verify(object).map_err(failed)? != *expected {
-            return Err(failed(Defect::Corrupt("it belongs to another commit")));
+            return Err(bucket.corrupt(name, "it belongs to another commit").into());
         }
         let base = transaction.base().clone();
         for change in Pages::decode(object, self.key.as_ref()).map_err(failed)?.iter(expected.page_size) {
             let page = change.apply(&base_page(Some(&base), change.page_no())?);
             let page = page.filter(|_| (1..=expected.page_count).contains(&change.page_no().0));
-            let page = page.ok_or_else(|| failed(Defect::Corrupt("a page does not fit the tracking branch")))?;
+            let page = page.ok_or_else(|| bucket.corrupt(name, "a page does not fit the tracking branch"))?;
             transaction.write(change.page_no(), &page)?;
         }
         self.count(object);
@@ -142,11 +142,10 @@ fn base_page(base: Option<&Snapshot>, no: PageNo) -> Result<Cow<'_, [u8]>> {
 
 /// Returns the header of an object, or `None` if the origin does not have it.
 pub fn read_header(location: &Location, name: &str, should_continue: ShouldContinue<'_>) -> Result<Option<Header>> {
-    let bytes = match location.bucket.get_range(name, 0..HEADER as u64, should_continue) {
-        Err(error) if error.kind() == Kind::NotFound => None,
-        bytes => Some(bytes?),
-    };
-    bytes.map(|bytes| Header::decode(&bytes).map_err(|defect| unreadable(location, name, defect))).transpose()
+    match location.bucket.get_range(name, 0..HEADER as u64, should_continue) {
+        Err(error) if error.kind() == Kind::NotFound => Ok(None),
+        bytes => Ok(Some(Header::decode(&bytes?).map_err(|why| location.bucket.unreadable(name, why))?)),
+    }
 }
 
 pub fn check_key(url: &str, header: &Header, key: Option<&MasterKey>) -> Result<()> {
@@ -158,12 +157,4 @@ pub fn check_key(url: &str, header: &Header, key: Option<&MasterKey>) -> Result<
         }
     };
     Err(SyncError::mismatch(url, reason))
-}
-
-pub fn unreadable(location: &Location, name: &str, defect: Defect) -> SyncError {
-    let url = location.url().to_owned();
-    SyncError::Remote(match defect {
-        Defect::Corrupt(reason) => RemoteError::Corrupt { url, object: name.to_owned(), reason: reason.to_owned() },
-        Defect::Newer(found) => RemoteError::NewerFormat { url, found, supported: format::FORMAT },
-    })
 }

@@ -14,7 +14,7 @@ use crate::budget::Budget;
 use crate::error::{Result, SyncError};
 use crate::format::{Header, Position, commit_name};
 use crate::location::Location;
-use crate::objects::{Objects, Progress, check_key, random, unreadable};
+use crate::objects::{Objects, Progress, check_key, random};
 use crate::snapshots::Snapshots;
 use crate::tracking::{TRACKING_BRANCH, Tracking, label};
 
@@ -187,7 +187,7 @@ impl<'a> Origin<'a> {
 
     fn apply(&self, parent: Position, object: &[u8]) -> Result<Position> {
         let name = commit_name(parent.sequence + 1);
-        let header = Header::verify(object).map_err(|defect| unreadable(&self.objects.location, &name, defect))?;
+        let header = Header::verify(object).map_err(|why| self.objects.location.bucket.unreadable(&name, why))?;
         if (header.position.sequence, header.parent_id) != (parent.sequence + 1, parent.id) {
             return Err(self.unrelated());
         }

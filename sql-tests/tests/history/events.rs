@@ -9,7 +9,7 @@ fn events_have_the_documented_form() {
 
 #[test]
 fn smoke_events_have_what_debezium_consumers_need() {
-    run_cases("typed_events.py", &["declared_types", "mismatches", "other_tables_are_undisturbed", "older_position"]);
+    run_cases("typed_events.py", &["declared_types", "mismatches", "other_tables_are_undisturbed", "stored_position"]);
 }
 
 #[test]

@@ -143,7 +143,7 @@ impl<'a> Publisher<'a> {
         }
         let mut statement = session.connection().prepare_cached(EVENTS).map_err(explain)?;
         // A position knows its format, unlike the version, time or tag that `--after` may give.
-        let has_format = position.as_ref().is_some_and(|text| text.starts_with("e1:") || text.starts_with("e2:"));
+        let has_format = position.as_ref().is_some_and(|text| text.starts_with("e2:"));
         let format = args.format.as_deref().or((!has_format).then_some("connect"));
         let mut rows = statement
             .query((&*position, &*name, &*tables, *mode, format, &args.on_mismatch, &args.time_unit, &args.replace_by))

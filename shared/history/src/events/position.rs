@@ -4,15 +4,13 @@ use std::str::FromStr;
 
 use maniac_base::Version;
 
-use super::format::{Encoding, Format};
+use super::format::Encoding;
 use super::json::push_integer;
 use super::selection::TableSelection;
 use crate::HistoryError;
 
 /// Starts every position. No tag or time starts like this.
 const PREFIX: &str = "e2:";
-/// Starts the positions of the releases that had only the format `stored`.
-const OLD_PREFIX: &str = "e1:";
 
 /// The state that a step starts from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,12 +60,11 @@ pub struct Position {
 impl Position {
     /// Returns true if an argument is to be parsed as a position, and not as a version.
     pub fn is_meant(text: &str) -> bool {
-        text.starts_with(PREFIX) || text.starts_with(OLD_PREFIX)
+        text.starts_with(PREFIX)
     }
 
     fn parse(text: &str) -> Option<Position> {
-        let fields: Vec<&str> =
-            text.strip_prefix(PREFIX).or_else(|| text.strip_prefix(OLD_PREFIX))?.split(':').collect();
+        let fields: Vec<&str> = text.strip_prefix(PREFIX)?.split(':').collect();
         let ([publication, version, time_ms], rest) = fields.split_first_chunk()?;
         let progress = match rest {
             [] => None,
@@ -86,13 +83,9 @@ impl Position {
             }
             _ => return None,
         };
-        let (source, encoding, selection) = if text.starts_with(OLD_PREFIX) {
-            (*publication, Encoding { format: Format::Stored, ..Encoding::default() }, TableSelection::default())
-        } else {
-            let (source, options) = publication.split_once('-')?;
-            let (encoding, selection) = Encoding::of_letters(options)?;
-            (source, encoding, TableSelection::parse(selection)?)
-        };
+        let (source, options) = publication.split_once('-')?;
+        let (encoding, selection) = Encoding::of_letters(options)?;
+        let selection = TableSelection::parse(selection)?;
         let (source, version) = (u64::from_str_radix(source, 16).ok()?, Version(version.parse().ok()?));
         Some(Position {
             step: StepId { source, encoding, selection, version, time_ms: time_ms.parse().ok()? },

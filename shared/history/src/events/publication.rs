@@ -20,8 +20,8 @@ pub struct Publication {
     /// The branch's current name.
     pub branch: String,
     pub encoding: Encoding,
-    /// The ids of the store and of the branch.
-    identity: Vec<u8>,
+    /// The checksum of the ids of the store and of the branch.
+    source: u64,
     /// The names that the consumer asks for, sorted and in lower case. Empty for all tables.
     requested: Vec<String>,
     /// The tables of the current step. They are those of a position until its step is complete.
@@ -74,24 +74,17 @@ impl Publication {
         let requested = tables.map(parse_tables).transpose()?.unwrap_or_default();
         let [first, second] = store.id().halves();
         let identity: Vec<u8> = [first, second, branch.0.into()].into_iter().flat_map(u64::to_le_bytes).collect();
-        let selection = TableSelection::of(&requested);
-        Ok(Publication { name, branch: branch_name, encoding, identity, requested, selection, tables: HashMap::new() })
+        let (source, selection) = (checksum(&identity), TableSelection::of(&requested));
+        Ok(Publication { name, branch: branch_name, encoding, source, requested, selection, tables: HashMap::new() })
     }
 
     pub fn step_id(&self, version: Version, time_ms: i64) -> StepId {
-        let (source, selection) = (checksum(&self.identity), self.selection.clone());
-        StepId { source, encoding: self.encoding, selection, version, time_ms }
+        StepId { source: self.source, encoding: self.encoding, selection: self.selection.clone(), version, time_ms }
     }
 
     /// Returns the tables of a step, or `None` if it is from another store or branch.
     pub fn selection_of(&self, step: &StepId) -> Option<TableSelection> {
-        if step.source == checksum(&self.identity) {
-            return Some(step.selection.clone());
-        }
-        // A position with the prefix `e1` has the names of its tables in the checksum.
-        let names = self.requested.iter().flat_map(|name| name.bytes().chain([0]));
-        let identity: Vec<u8> = self.identity.iter().copied().chain(names).collect();
-        (step.source == checksum(&identity)).then(|| self.requested())
+        (step.source == self.source).then(|| step.selection.clone())
     }
 
     pub fn requested(&self) -> TableSelection {

@@ -19,7 +19,7 @@ use crate::{Bookmark, Follower, HistoryError, Stream, commit_time, schema_of};
 
 const PRUNED: &str = "the retention has pruned that part of the history";
 const DIVERGED: &str = "the store has been restored or has lost commits, and no longer has that version";
-const FOREIGN: &str = "the position is from another store or branch, or from an older release with other tables";
+const FOREIGN: &str = "the position is from another store or branch";
 const OTHER_ENCODING: &str =
     "the earlier events have another format or on_mismatch or time_unit, which omitting the option keeps";
 const INCOMPLETE: &str = "the consumer has a part of a transaction or snapshot whose other values do not fit";

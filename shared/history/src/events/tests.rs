@@ -42,14 +42,15 @@ fn positions_round_trip_and_partial_ones_are_refused() {
     }
     for text in [
         "7",
+        "e1:ab:7:1",
         "e2:ab:7:1",
         "e2:ab-xe:7:1",
         "e2:ab-ce0:7:1",
-        "e1:ab:7",
-        "e1:xy:7:1",
-        "e1:ab:-7:1",
-        "e1:ab:7:1:s:1",
-        "e1:ab:7:1:x:1:0",
+        "e2:ab-ce:7",
+        "e2:xy-ce:7:1",
+        "e2:ab-ce:-7:1",
+        "e2:ab-ce:7:1:s:1",
+        "e2:ab-ce:7:1:x:1:0",
     ] {
         assert!(text.parse::<Position>().is_err(), "{text}");
     }

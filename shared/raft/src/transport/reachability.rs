@@ -161,7 +161,7 @@ fn successor(leader: u64, own: &[MemberState], views: &Views) -> Option<u64> {
         false => views.get(&from).is_some_and(|view| view.iter().any(|node| node.id == to && !node.is_unreachable)),
     };
     let has_majority = |id: u64| is_majority(own, |node| reaches(id, node.id) && reaches(node.id, id));
-    // An older node reports no failed link, so it is never chosen on that evidence.
+    // Only a node that itself reports a failed link to the leader is chosen.
     let candidates = voters(own).filter(|node| !reaches(node.id, leader) && has_majority(node.id));
     candidates.max_by_key(|node| node.version).map(|node| node.id).filter(|_| !has_majority(leader))
 }

@@ -26,7 +26,7 @@ use crate::client::seek_table::SeekTable;
 use crate::client::transport::CONCURRENT_PARTS;
 use crate::error::{RemoteError, is_unsupported, lacks_bucket, reason};
 use crate::files::host_disk;
-use crate::format::Encoding;
+use crate::format::{DecodeError, Encoding};
 
 /// Before an object of this size is uploaded, a HEAD request checks whether it exists.
 const MIN_BYTES_FOR_HEAD: u64 = 1 << 20;
@@ -176,6 +176,21 @@ impl Bucket {
 
     pub(crate) fn storage(&self) -> Arc<dyn ObjectStore> {
         self.location.storage()
+    }
+
+    /// Returns the error for an object that cannot be decoded.
+    pub fn unreadable(&self, object: &str, why: DecodeError) -> RemoteError {
+        match why {
+            DecodeError::OtherFormat(found, supported) => {
+                RemoteError::OtherFormat { url: self.url.clone(), found, supported }
+            }
+            DecodeError::Corrupt(reason) => self.corrupt(object, reason),
+        }
+    }
+
+    /// Returns the error for an object that is missing or corrupt.
+    pub fn corrupt(&self, object: &str, reason: &str) -> RemoteError {
+        RemoteError::Corrupt { url: self.url.clone(), object: object.to_owned(), reason: reason.to_owned() }
     }
 
     fn failed(&self, action: &str, name: &str, error: &Error) -> RemoteError {

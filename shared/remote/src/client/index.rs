@@ -9,24 +9,14 @@
 
 use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::error::RemoteError;
-use crate::format::{Archive, DecodeError, FORMAT, Index, own_checksum};
+use crate::format::{Archive, DecodeError, Index, own_checksum};
 
 /// An archive is written once this many unarchived pieces precede the newest checkpoint.
 const ARCHIVE: usize = 4096;
 
-pub fn unreadable(bucket: &Bucket, object: &str, why: DecodeError) -> RemoteError {
-    let url = bucket.url().to_owned();
-    match why {
-        DecodeError::NewerFormat(found) => RemoteError::NewerFormat { url, found, supported: FORMAT },
-        DecodeError::Corrupt(reason) => {
-            RemoteError::Corrupt { url, object: object.to_owned(), reason: reason.to_owned() }
-        }
-    }
-}
-
 fn decode(bucket: &Bucket, name: &str, bytes: Option<&[u8]>) -> Result<(u128, Index), RemoteError> {
     let decoded = bytes.ok_or(DecodeError::Corrupt("it is missing")).and_then(Index::decode);
-    decoded.map_err(|why| unreadable(bucket, name, why))
+    decoded.map_err(|why| bucket.unreadable(name, why))
 }
 
 impl Index {
@@ -67,9 +57,7 @@ impl Index {
                 Some(contents) => contents,
                 None => decode(bucket, &archive.name(), fetched.next().flatten().as_deref())?.1,
             };
-            let short = || {
-                unreadable(bucket, &archive.name(), DecodeError::Corrupt("it has fewer entries than the index records"))
-            };
+            let short = || bucket.corrupt(&archive.name(), "it has fewer entries than the index records");
             checkpoints.extend_from_slice(last(&contents.checkpoints, archive.checkpoints).ok_or_else(short)?);
             pieces.extend_from_slice(last(&contents.pieces, archive.pieces).ok_or_else(short)?);
         }

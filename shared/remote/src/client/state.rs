@@ -9,11 +9,10 @@ use maniac_log::{EntryKind, HEADER, LogError, last_entry};
 use maniac_store::{LogPiece, LogPosition, Store, StoreError};
 
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
-use crate::client::index::unreadable;
 use crate::error::RemoteError;
 use crate::format::{
-    Archive, DecodeError, FOREIGN, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, index_name,
-    is_aside, is_index, own_checksum,
+    Archive, FOREIGN, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, index_name, is_aside,
+    is_index, own_checksum,
 };
 
 /// The timestamp of garbage that the published root still refers to. `write_index` replaces it.
@@ -42,7 +41,7 @@ impl BucketState {
         loop {
             let last = before.map_or(&ObjectVersion::ABSENT, |before| &before.seen);
             let Some((bytes, seen)) = bucket.get_if_changed(ROOT_NAME, last, should_continue)? else { return Ok(None) };
-            let root = Root::decode(&bytes).map_err(|why| unreadable(bucket, ROOT_NAME, why))?;
+            let root = Root::decode(&bytes).map_err(|why| bucket.unreadable(ROOT_NAME, why))?;
             if let Some(before) = before.filter(|before| before.root.index == root.index) {
                 return Ok(Some(BucketState { root, index: before.index.clone(), seen }));
             }
@@ -50,7 +49,7 @@ impl BucketState {
             let name = index_name(named);
             match Index::fetch(bucket, &name, before.map(|before| &before.index), should_continue) {
                 Ok((store, index)) if store == root.store => return Ok(Some(BucketState { root, index, seen })),
-                Ok(_) => return Err(unreadable(bucket, &name, DecodeError::Corrupt("it belongs to another store"))),
+                Ok(_) => return Err(bucket.corrupt(&name, "it belongs to another store")),
                 // Retry if the index was replaced and deleted after the root was read.
                 Err(RemoteError::Corrupt { .. })
                     if bucket

@@ -6,7 +6,7 @@ use maniac_store::LogPiece;
 use super::fields::{Fields, Put};
 use super::objects::{Encoding, StoredPiece};
 
-/// The format that this build writes, and the highest one that it reads.
+/// The only format that this build reads and writes. Lower numbers precede Maniac 0.1.0.
 pub const FORMAT: u32 = 4;
 
 /// Returns the checksum at the end of a root, index or manifest, which identifies the object. A CRC
@@ -15,32 +15,35 @@ pub fn own_checksum(bytes: &[u8]) -> u64 {
     bytes.last_chunk().map_or(0, |sum| u64::from_le_bytes(*sum))
 }
 
-/// The reason why a root or an index cannot be decoded.
+/// The reason why an object cannot be decoded.
 #[derive(Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    NewerFormat(u32),
+    /// The object has the first format number, and this build reads the second.
+    OtherFormat(u32, u32),
+    /// The object is missing or malformed, as the text explains.
     Corrupt(&'static str),
 }
 
 pub const TRUNCATED: DecodeError = DecodeError::Corrupt("it is truncated");
 
-/// Checks the magic, format and checksum. Returns the format number and the body.
-pub fn open(bytes: &[u8], magic: [u8; 4]) -> Result<(u32, Fields<'_>), DecodeError> {
+/// Checks the magic, format and checksum. Returns the body.
+pub fn open(bytes: &[u8], magic: [u8; 4]) -> Result<Fields<'_>, DecodeError> {
     let mut fields = Fields(bytes);
     if fields.bytes(4) != Some(&magic) {
         return Err(DecodeError::Corrupt("its magic number is wrong"));
     }
     // The format comes before the checksum: a newer one may keep its checksum elsewhere.
-    let format = match fields.u32().ok_or(TRUNCATED)? {
-        0 => return Err(DecodeError::Corrupt("its format number is 0")),
-        found if found > FORMAT => return Err(DecodeError::NewerFormat(found)),
-        found => found,
-    };
+    let format = fields.u32().ok_or(TRUNCATED)?;
+    if format > FORMAT {
+        return Err(DecodeError::OtherFormat(format, FORMAT));
+    }
     let (body, sum) = bytes.split_last_chunk::<8>().ok_or(TRUNCATED)?;
     if checksum(body) != u64::from_le_bytes(*sum) {
         return Err(DecodeError::Corrupt("it does not match its checksum"));
+    } else if format < FORMAT {
+        return Err(DecodeError::OtherFormat(format, FORMAT));
     }
-    Ok((format, Fields(body.get(8..).ok_or(TRUNCATED)?)))
+    Ok(Fields(body.get(8..).ok_or(TRUNCATED)?))
 }
 
 pub fn with_checksum(mut out: Vec<u8>) -> Vec<u8> {
@@ -49,8 +52,8 @@ pub fn with_checksum(mut out: Vec<u8>) -> Vec<u8> {
     out
 }
 
-pub fn encoding(format: u32, fields: &mut Fields<'_>) -> Option<Encoding> {
-    let byte = if format < 4 { 0 } else { fields.bytes(1)?[0] };
+pub fn encoding(fields: &mut Fields<'_>) -> Option<Encoding> {
+    let byte = fields.bytes(1)?[0];
     [Encoding::Plain, Encoding::Zstd].into_iter().find(|encoding| *encoding as u8 == byte)
 }
 
@@ -80,11 +83,11 @@ pub fn put_pieces(out: &mut Vec<u8>, pieces: &[StoredPiece]) {
     }
 }
 
-pub fn pieces(format: u32, fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> {
+pub fn pieces(fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> {
     let stored = |fields: &mut Fields<'_>| {
         let (piece, checksum) = (piece(fields)?, fields.u64()?);
-        let compressed_bytes = Some(if format < 3 { 0 } else { fields.u64()? }).filter(|bytes| *bytes > 0);
-        let stored = StoredPiece { piece, checksum, compressed_bytes, encoding: encoding(format, fields)? };
+        let compressed_bytes = Some(fields.u64()?).filter(|bytes| *bytes > 0);
+        let stored = StoredPiece { piece, checksum, compressed_bytes, encoding: encoding(fields)? };
         (compressed_bytes.is_none() || piece.start == 0).then_some(stored)
     };
     let count = fields.count(PIECE + 8)?;

@@ -70,11 +70,11 @@ impl Index {
 
     /// Decodes the store id and the index, without its archived entries.
     pub fn decode(bytes: &[u8]) -> Result<(u128, Index), DecodeError> {
-        let (format, mut fields) = open(bytes, INDEX)?;
-        fields.id().and_then(|store| Some((store, Index::read(format, &mut fields)?))).ok_or(TRUNCATED)
+        let mut fields = open(bytes, INDEX)?;
+        fields.id().and_then(|store| Some((store, Index::read(&mut fields)?))).ok_or(TRUNCATED)
     }
 
-    fn read(format: u32, fields: &mut Fields<'_>) -> Option<Index> {
+    fn read(fields: &mut Fields<'_>) -> Option<Index> {
         let count = fields.count(44)?;
         let checkpoints = (0..count).map(|_| {
             let (version, time_ms) = (Version(fields.u64()?), fields.u64()? as i64);
@@ -83,23 +83,20 @@ impl Index {
             let packs = (0..count).map(|_| {
                 let (number, length) = (fields.u32()?, fields.u64()?);
                 let (checksum, mark) = (fields.u64()?, fields.u64()?);
-                Some(StoredPack { number, length, checksum, mark, encoding: encoding(format, fields)? })
+                Some(StoredPack { number, length, checksum, mark, encoding: encoding(fields)? })
             });
             let packs = packs.collect::<Option<Vec<_>>>()?;
             Some(StoredCheckpoint { version, time_ms, segment, length, checksum, packs })
         });
         let checkpoints = checkpoints.collect::<Option<Vec<_>>>()?;
-        let pieces = pieces(format, fields)?;
+        let pieces = pieces(fields)?;
         let count = fields.count(12)?;
         let garbage = (0..count).map(|_| {
             let (since_ms, length) = (fields.u64()? as i64, fields.u32()?);
             let name = String::from_utf8(fields.bytes(length as usize)?.to_vec()).ok()?;
             Some((since_ms, name))
         });
-        let index = Index { checkpoints, pieces, garbage: garbage.collect::<Option<Vec<_>>>()?, ..Index::default() };
-        if format == 1 {
-            return Some(index);
-        }
+        let garbage = garbage.collect::<Option<Vec<_>>>()?;
         let length = fields.count(1)?;
         let key = fields.bytes(length)?.to_vec();
         let count = fields.count(16)?;
@@ -110,6 +107,6 @@ impl Index {
                 pieces: fields.u32()? as usize,
             })
         });
-        Some(Index { key, archives: archives.collect::<Option<Vec<_>>>()?, ..index })
+        Some(Index { key, archives: archives.collect::<Option<Vec<_>>>()?, checkpoints, pieces, garbage })
     }
 }

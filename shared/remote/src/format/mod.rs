@@ -11,7 +11,7 @@ pub mod seekable;
 #[cfg(test)]
 mod tests;
 
-pub use codec::{DecodeError, FORMAT, own_checksum};
+pub use codec::{DecodeError, own_checksum};
 pub use index::Index;
 pub use lease::{LEASE_NAME, LeaseRecord};
 pub use objects::{

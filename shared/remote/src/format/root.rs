@@ -102,11 +102,10 @@ impl Root {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Root, DecodeError> {
-        let (format, mut fields) = open(bytes, ROOT)?;
-        Root::read(format, &mut fields).ok_or(TRUNCATED)
+        Root::read(&mut open(bytes, ROOT)?).ok_or(TRUNCATED)
     }
 
-    fn read(format: u32, fields: &mut Fields<'_>) -> Option<Root> {
+    fn read(fields: &mut Fields<'_>) -> Option<Root> {
         let (store, writer) = (fields.id()?, fields.id()?);
         let (number, written_ms) = (fields.u64()?, fields.u64()? as i64);
         let end =
@@ -115,14 +114,13 @@ impl Root {
         let index = Some((fields.u64()?, fields.u64()?)).filter(|index| *index != (0, 0));
         let length = fields.count(1)?;
         let key = fields.bytes(length)?.to_vec();
-        let pieces = pieces(format, fields)?;
-        let tail_sent = if format < 4 { 0 } else { fields.u32()? };
+        let pieces = pieces(fields)?;
+        let tail_sent = fields.u32()?;
         let tail = match fields.count(1)? {
             0 => None,
             length => {
                 let (piece, stored) = (piece(fields)?, fields.bytes(length)?);
-                let bytes = if format < 4 { Some(stored.to_vec()) } else { decompress(stored) };
-                Some((piece, bytes.filter(|bytes| piece.end - piece.start == bytes.len() as u64)?))
+                Some((piece, decompress(stored).filter(|bytes| piece.end - piece.start == bytes.len() as u64)?))
             }
         };
         Some(Root { store, writer, number, written_ms, end, time_ms, last, index, key, pieces, tail, tail_sent })

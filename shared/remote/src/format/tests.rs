@@ -47,9 +47,27 @@ fn reads_what_it_wrote() {
     let (root, index) = example();
     assert_eq!(Root::decode(&root.encode()).unwrap(), root);
     assert_eq!(Index::decode(&index.encode(root.store)).unwrap(), (root.store, index));
-    let mut newer = root.encode();
-    newer[4] = 5;
-    assert_eq!(Root::decode(&newer).unwrap_err(), DecodeError::NewerFormat(5));
+}
+
+#[test]
+fn other_formats_are_refused() {
+    let (root, index) = example();
+    let mismatch = || DecodeError::Corrupt("it does not match its checksum");
+    for (format, has_checksum, expected) in [
+        (1, true, DecodeError::OtherFormat(1, 4)),
+        (3, true, DecodeError::OtherFormat(3, 4)),
+        (0, false, mismatch()),
+        (3, false, mismatch()),
+        (5, true, DecodeError::OtherFormat(5, 4)),
+        (5, false, DecodeError::OtherFormat(5, 4)),
+    ] {
+        let [root, index] = [root.encode(), index.encode(root.store)].map(|mut bytes| {
+            bytes[4] = format;
+            if has_checksum { with_checksum(bytes[..bytes.len() - 8].to_vec()) } else { bytes }
+        });
+        assert_eq!(Root::decode(&root).unwrap_err(), expected);
+        assert_eq!(Index::decode(&index).unwrap_err(), expected);
+    }
 }
 
 #[test]

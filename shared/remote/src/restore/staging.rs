@@ -23,13 +23,12 @@ use super::plan::{RestorePlan, plan_restore};
 use crate::cache::download::{ObjectFile, download, manifest_path, prepare_missing};
 use crate::cache::{self, PartialPack, Progress, origin};
 use crate::client::bucket::{Bucket, ShouldContinue};
-use crate::client::index::unreadable;
 use crate::client::location::FetchMode;
 use crate::client::salvage::{Salvaged, salvage};
 use crate::client::state::BucketState;
 use crate::error::{RemoteError, io};
 use crate::files;
-use crate::format::{DecodeError, ROOT_NAME, StoredCheckpoint, StoredPack};
+use crate::format::{ROOT_NAME, StoredCheckpoint, StoredPack};
 
 /// The file in which a read replica stores its `BucketState::generation`.
 pub const GENERATION: &str = "GENERATION";
@@ -241,7 +240,7 @@ fn read_or_salvage(
     match if follows { Ok(None) } else { salvage(bucket, should_continue) } {
         Ok(Some(Salvaged { state, has_all })) => {
             tracing::warn!(url, has_all, "bucket metadata is lost; reconstructed it from a listing");
-            let missing = || unreadable(bucket, ROOT_NAME, DecodeError::Corrupt("it is missing"));
+            let missing = || bucket.corrupt(ROOT_NAME, "it is missing");
             Ok((state, (!has_all).then(|| corruption.unwrap_or_else(missing))))
         }
         Err(error @ RemoteError::Interrupted { .. }) => Err(error),

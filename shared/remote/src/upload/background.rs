@@ -675,7 +675,7 @@ impl Upload {
         self.failed.store(sent.is_err(), Release);
         let lacks_root = matches!(
             sent,
-            Err(RemoteError::Empty { .. } | RemoteError::Corrupt { .. } | RemoteError::NewerFormat { .. })
+            Err(RemoteError::Empty { .. } | RemoteError::Corrupt { .. } | RemoteError::OtherFormat { .. })
         );
         self.lacks_root.store(lacks_root, Release);
         match sent {

@@ -63,7 +63,7 @@ impl LogCompactor {
                 match SegmentInfo::read(&**store.disk(), store.path(), first.piece.segment) {
                     Ok(Some(info)) => return Ok(info.is_compressed.then_some(pieces)),
                     Err(error) if !error.is_missing_file() => return Err(error.into()),
-                    // The segment has an older format, has been pruned, or is another node's.
+                    // The segment has been pruned, or is another node's.
                     _ => (),
                 }
             }
