@@ -131,5 +131,5 @@ def restored(url=URL, *arguments):
             return {value for value, in db.execute("SELECT v FROM t")}
 
 
-def aside(kind="diverged"):
+def histories(kind="diverged"):
     return [history["url"] for history in maniac_json("histories", URL) if history["kind"] == kind]

@@ -11,7 +11,7 @@ import shutil
 import subprocess
 from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM, SIGUSR1
 
-from deploying import APPLICATION, HOME, URL, Disk, Instance, aside, restored
+from deploying import APPLICATION, HOME, URL, Disk, Instance, histories, restored
 from following import MANIAC, ROOT, connect, create, maniac, maniac_json, run_case
 from polling import eventually
 
@@ -33,7 +33,7 @@ class Deployment:
 
     def __init__(self, rng):
         self.rng, self.owner, self.free_disks = rng, Instance().started(), []
-        #: The commits that the prefix's own history must have, and those that may be aside instead.
+        #: The commits that the prefix's own history must have, and those that a diverged history may have instead.
         self.current, self.anywhere = set(), set()
 
     def launch(self, *flags):
@@ -74,7 +74,7 @@ class Deployment:
         self.owner = self.launch().started()
         self.current |= self.owner.signal(SIGTERM).exits(0).commits()
         old.disk.set_online(True)
-        assert not Instance(disk=old.disk).exits(1).logs("uploaded aside").commits()
+        assert not Instance(disk=old.disk).exits(1).logs("uploaded as a diverged history").commits()
         self.owner = Instance(disk=old.disk).started()
 
     def partition(self):
@@ -82,7 +82,7 @@ class Deployment:
         old.disk.set_online(False)
         self.owner = self.launch().started()
         commit(old).disk.set_online(True)
-        self.anywhere |= old.exits(1).logs("uploaded aside").commits()
+        self.anywhere |= old.exits(1).logs("uploaded as a diverged history").commits()
         self.free_disks.append(old.disk)
 
     def stop_in_an_outage(self):
@@ -100,7 +100,7 @@ def random_deployments():
     if rng.random() < 0.5:
         os.environ["MANIAC_KEYFILE"] = str(HOME / "key")
     deployment = Deployment(rng)
-    eventually(lambda: aside("current"))
+    eventually(lambda: histories("current"))
     steps = "overlap handover aborted_deploy wrong_key kill_and_restart kill_and_move partition stop_in_an_outage".split()
     steps *= int(os.environ.get("MANIAC_ROUNDS", 1))
     for step in rng.sample(steps, len(steps)):
@@ -109,8 +109,8 @@ def random_deployments():
             commit(deployment.owner)
         getattr(deployment, step)()
     assert deployment.current | deployment.owner.signal(SIGTERM).exits(0).commits() <= restored()
-    assert deployment.anywhere <= restored().union(*map(restored, aside()))
-    assert len(aside()) == steps.count("partition") + steps.count("kill_and_move")
+    assert deployment.anywhere <= restored().union(*map(restored, histories()))
+    assert len(histories()) == steps.count("partition") + steps.count("kill_and_move")
 
 
 def the_same_store_resumes():
@@ -159,11 +159,11 @@ def followers_stand_by():
     idle.signal(SIGTERM).exits(0)
     assert "holds the lease" in maniac("backup", idle.disk.file, URL, code=5)
     insert(busy.disk.file, "early")
-    busy.signal(SIGTERM).exits(1).logs("uploaded aside")
+    busy.signal(SIGTERM).exits(1).logs("uploaded as a diverged history")
     insert(disk.file, "draining")
     owner.signal(SIGTERM).exits(0)
     stale.logs("has newer commits").signal(SIGTERM).exits(0)
-    assert (restored(), *map(restored, aside())) == ({"first", "draining"}, {"first", "early"})
+    assert (restored(), *map(restored, histories())) == ({"first", "draining"}, {"first", "early"})
 
     owner = Instance(disk=disk, verb="follow").logs("following")
     successor = follower().logs("standing by")
@@ -173,11 +173,11 @@ def followers_stand_by():
     successor.signal(SIGTERM).exits(0)
     disk.set_online(True)
     insert(disk.file, "late")
-    owner.signal(SIGCONT).logs("uploaded aside")
+    owner.signal(SIGCONT).logs("uploaded as a diverged history")
     insert(disk.file, "later")
     owner.signal(SIGTERM).exits(1)
     assert restored() == {"first", "draining", "new"}
-    assert [restored(url) for url in aside()[1:]] == [{"first", "draining", "late", "later"}]
+    assert [restored(url) for url in histories()[1:]] == [{"first", "draining", "late", "later"}]
 
 
 def first_starts():
@@ -237,7 +237,7 @@ def a_link_to_a_new_volume():
 def lost_objects():
     insert((disk := Disk()).file, large := os.urandom(200_000))
     owner = Instance(disk=disk).started()
-    eventually(lambda: aside("current"))
+    eventually(lambda: histories("current"))
     Instance(command=[MANIAC, "run", "app.db", "--remote", URL, "--handover", "--", "absent"]).exits(4)
     shutil.rmtree("backups/app/log")
     Instance("--handover").exits(1)
@@ -276,10 +276,10 @@ def a_store_goes_back_in_time():
     assert "--replace" in maniac("backup", "b.maniac", URL, code=1)
     maniac("backup", "b.maniac", URL, "--replace")
     maniac("sql", "b.maniac", "INSERT INTO t VALUES ('new', 0); SELECT maniac_wait_remote(), maniac_gc_remote()")
-    assert (restored(), *map(restored, aside("replaced"))) == ({"good", "new"}, {"good", "mistake"})
+    assert (restored(), *map(restored, histories("replaced"))) == ({"good", "new"}, {"good", "mistake"})
     maniac("sql", "a.maniac", f"SELECT _maniac_remote_upload_diverged('{URL}')")
     maniac("sql", "b.maniac", "SELECT maniac_retain('0 seconds'), maniac_gc_remote()")
-    assert not aside("replaced") and [restored(url) for url in aside()] == [{"good", "mistake"}]
+    assert not histories("replaced") and [restored(url) for url in histories()] == [{"good", "mistake"}]
 
 
 def a_restored_store_gets_another_key():
@@ -290,7 +290,7 @@ def a_restored_store_gets_another_key():
     maniac("sql", "a.maniac", "SELECT maniac_compress('zstd'), maniac_gc(); CREATE TABLE large AS SELECT zeroblob(7e7)")
     maniac("restore", URL, "b.maniac")
     maniac("sql", "b.maniac", f"SELECT maniac_remote('{URL}'), maniac_rekey('{'cd' * 32}'), maniac_wait_remote()")
-    assert [restored(url, "--at", 1) for url in aside("replaced")] == [{"old"}]
+    assert [restored(url, "--at", 1) for url in histories("replaced")] == [{"old"}]
     os.environ["MANIAC_KEY"] = "cd" * 32
     assert restored() == {"new"}
 

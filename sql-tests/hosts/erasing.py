@@ -167,8 +167,8 @@ def holders_are_named():
     first = small_history()
     maniac("tag", STORE, "old", 2)
     maniac("branch", STORE, "dev", "--at", 2)
-    aside = maniac_json("sql", STORE, f"SELECT _maniac_remote_upload_diverged('{URL}') ->> 'url' AS url")[0]["url"]
-    holders = {("tag", "old"), ("branch", "dev"), ("history set aside", aside)}
+    diverged = maniac_json("sql", STORE, f"SELECT _maniac_remote_upload_diverged('{URL}') ->> 'url' AS url")[0]["url"]
+    holders = {("tag", "old"), ("branch", "dev"), ("diverged history", diverged)}
     assert holders < remaining("--before", first, "--yes")
     assert MARKER in sql("SELECT v FROM t", "--at", "old") and MARKER in sql("SELECT v FROM t", "--branch", "dev", path=URL)
     sql("SELECT maniac_untag('old'), maniac_branch_drop('dev')")

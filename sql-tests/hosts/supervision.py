@@ -10,7 +10,7 @@ import socket
 import subprocess
 from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM, SIGUSR1
 
-from deploying import APPLICATION, HOME, URL, Disk, Instance, aside, restored
+from deploying import APPLICATION, HOME, URL, Disk, Instance, histories, restored
 from following import DIST, MANIAC, ROOT, connect, create, maniac, maniac_json, run_case
 from monitored import BEARER, request, token_file
 from polling import eventually
@@ -85,7 +85,7 @@ def a_running_store_is_rebuilt():
     commit(starts(instance.logs("rebuilt from"), 2))
     os.rename(f"{disk.file}.maniac", "removed")
     assert instance.signal(SIGTERM).exits(0).commits() | {"seed"} == restored()
-    assert not aside() and (disk.path / "app.db.maniac.corrupt-1/log").exists()
+    assert not histories() and (disk.path / "app.db.maniac.corrupt-1/log").exists()
     assert "corrupt-1" in maniac("erase", disk.file)
 
 
@@ -165,7 +165,7 @@ def starts_during_an_outage():
     current = restored() | Instance().started().signal(SIGTERM).exits(0).commits()
     stale = Instance("--start-offline", disk=cut(first.disk))
     stale.until(stale.commits).disk.set_online(True)
-    assert stale.exits(1).commits() < restored(*aside()) and restored() == current
+    assert stale.exits(1).commits() < restored(*histories()) and restored() == current
 
 
 def ports_come_first():

@@ -111,7 +111,7 @@ pub enum Command {
     /// Copy a store with its history to a new directory, or upload it to a bucket
     #[command(after_help = examples(&["backup shop.maniac /mnt/backup/shop.maniac", "backup app.db s3://backups/app"]))]
     Backup(Backup),
-    /// List the history in a bucket, and those that are set aside
+    /// List the history in a bucket, and its diverged histories
     #[command(after_help = examples(&["histories s3://backups/app"]))]
     Histories(Histories),
     /// Restore a store or a plain SQLite file from a bucket or a backup
@@ -205,7 +205,7 @@ pub struct Run {
     #[arg(long)]
     pub handover: bool,
     /// Start with the existing file and store if the bucket does not answer. If another instance
-    /// has taken over, the application reads stale rows, and its commits are set aside
+    /// has taken over, the application reads stale rows, and its commits become a diverged history
     #[arg(long, conflicts_with = "handover")]
     pub start_offline: bool,
     /// Check the store, and rebuild a corrupt or lost one even if the file may be stale. Rows that
@@ -605,7 +605,8 @@ pub struct Backup {
     pub store: PathBuf,
     /// A new directory, or the URL of a bucket. The store keeps uploading to a bucket while it is open
     pub destination: String,
-    /// If the bucket has commits that the store lacks, set its history aside for the retention
+    /// If the bucket has commits that the store lacks, replace its history. The old one stays as a
+    /// diverged history for the retention
     #[arg(long)]
     pub replace: bool,
     /// The bucket's options, as for maniac_remote

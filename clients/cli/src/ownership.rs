@@ -42,7 +42,7 @@ pub enum Comparison {
 
 /// The result of `_maniac_remote_upload_diverged`.
 #[derive(Deserialize)]
-pub struct Aside {
+pub struct DivergedUpload {
     pub url: String,
     pub uploaded: bool,
 }
@@ -111,7 +111,7 @@ impl Ownership {
         }
     }
 
-    pub fn upload_aside(&self, session: &Session) -> Result<Aside> {
+    pub fn upload_diverged(&self, session: &Session) -> Result<DivergedUpload> {
         parse(session.json("SELECT _maniac_remote_upload_diverged(?, ?)", (&self.url, &self.options))?)
     }
 
@@ -121,7 +121,7 @@ impl Ownership {
     }
 
     /// Takes the lease, and starts the uploads. Fails with `Busy` or `Stale` if the service shall
-    /// stand by and call again. Each call uploads a diverged store aside.
+    /// stand by and call again. Each call uploads a diverged store as a diverged history.
     pub fn connect(&mut self, session: &Session) -> Result {
         let (version, is_first) =
             (session.value("SELECT latest_version FROM maniac_store", [])?, self.compared.is_none());
@@ -142,7 +142,7 @@ impl Ownership {
             // Without another instance, this is a mistake in the setup and not an overlap.
             let is_mistake = is_first && self.lease(session, "acquire")? == Lease::Held;
             self.lease(session, "release")?;
-            let failure = self.refusal(comparison, &self.upload_aside(session)?);
+            let failure = self.refusal(comparison, &self.upload_diverged(session)?);
             return Err(if is_mistake { failure } else { Failure::new(Kind::Stale, failure.message) });
         } else if let Lease::Taken { by, .. } = self.lease(session, "acquire")? {
             return Err(Failure::new(Kind::Busy, format!("standing by: {by} holds the lease of {}", self.url)));
@@ -214,7 +214,7 @@ impl Ownership {
     }
 
     /// Connects before an exit. Returns false if the store stands by and has nothing to upload.
-    /// Commits that the prefix does not accept are uploaded aside, and are an error.
+    /// Commits that the prefix rejects are uploaded as a diverged history, and are an error.
     pub fn connect_finally(&mut self, session: &Session) -> Result<bool> {
         let Err(failure) = self.connect(session) else { return Ok(true) };
         let stands_by = failure.is(Kind::Busy) || failure.is(Kind::Stale);
@@ -224,22 +224,22 @@ impl Ownership {
         if stands_by { Ok(false) } else { Err(failure) }
     }
 
-    /// Uploads the store aside and fails, unless the prefix has all its commits.
+    /// Uploads the store as a diverged history and fails, unless the prefix has all its commits.
     pub fn rescue(&self, session: &Session) -> Result {
         match self.compare(session) {
             Ok(Comparison::Equal | Comparison::Behind) => Ok(()),
-            Ok(comparison) => Err(self.refusal(comparison, &self.upload_aside(session)?)),
+            Ok(comparison) => Err(self.refusal(comparison, &self.upload_diverged(session)?)),
             Err(failure) if failure.is(Kind::Corrupt) => {
                 let message =
-                    format!("{}. The store was uploaded to {}", failure.message, self.upload_aside(session)?.url);
+                    format!("{}. The store was uploaded to {}", failure.message, self.upload_diverged(session)?.url);
                 Err(Failure::new(Kind::Corrupt, message))
             }
             Err(failure) => Err(failure),
         }
     }
 
-    /// Returns the error for commits that were uploaded aside.
-    pub fn refusal(&self, comparison: Comparison, aside: &Aside) -> Failure {
+    /// Returns the error for commits that were uploaded as a diverged history.
+    pub fn refusal(&self, comparison: Comparison, diverged: &DivergedUpload) -> Failure {
         let cause = match comparison {
             Comparison::Unrelated => "has another store already",
             Comparison::Diverged => "has diverged from this store",
@@ -250,10 +250,10 @@ impl Ownership {
             _ => "",
         };
         let message = format!(
-            "{} {cause}{advice}, so the commits of {} were uploaded aside. Restore them from {}",
+            "{} {cause}{advice}, so the commits of {} were uploaded as a diverged history. Restore them from {}",
             self.url,
             self.store.display(),
-            aside.url
+            diverged.url
         );
         Failure::new(Kind::Input, message)
     }

@@ -68,8 +68,8 @@ impl Takeover {
             }
         };
         let has_database = self.has_store() && self.file.is_some() == self.existing_file().is_some();
-        let risk =
-            "If another instance has taken over, the application reads stale rows, and its commits are set aside";
+        let risk = "If another instance has taken over, the application reads stale rows, and its commits become a \
+             diverged history";
         let result = match self.within(OUTAGE_TIMEOUT, probe) {
             Err(failure) if may_pass(&failure) && has_database && may_start_offline => {
                 // Finding another process on the same store needs no request.
@@ -310,9 +310,9 @@ impl Takeover {
             Comparison::Behind => Ok(true),
             Comparison::Unrelated => Err(self.unrelated()),
             Comparison::Diverged => {
-                let aside = self.ownership.upload_aside(&store)?;
-                let refusal = self.ownership.refusal(Comparison::Diverged, &aside).message;
-                if aside.uploaded {
+                let diverged = self.ownership.upload_diverged(&store)?;
+                let refusal = self.ownership.refusal(Comparison::Diverged, &diverged).message;
+                if diverged.uploaded {
                     return Err(Failure::new(Kind::Input, format!("{refusal}; the next start continues without them")));
                 }
                 self.log("error", &refusal);

@@ -14,12 +14,12 @@ use crate::error::RemoteError;
 use crate::files::{self, host_disk};
 use crate::format::is_collectable;
 use crate::restore::replica::{lock, replica_path};
-use crate::upload::aside;
 use crate::upload::background::{bucket_in_use, with_uploader};
+use crate::upload::histories;
 use crate::upload::uploader::Uploader;
 
 /// Erases the history before `first`, or with `dry_run` only checks that it can. Also returns the
-/// URLs of the histories that remain set aside. Uploads pause meanwhile, and commits continue.
+/// URLs of the diverged histories that remain. Uploads pause meanwhile, and commits continue.
 ///
 /// # Errors
 /// `Fenced` unless the store is its bucket's writer, `Store` if the local erasure fails, and
@@ -49,7 +49,7 @@ pub fn erase(
         }
     }
     let Some(bucket) = bucket else { return Ok((plan, Vec::new())) };
-    Ok((plan, aside::folders(&bucket, should_continue)?))
+    Ok((plan, histories::folders(&bucket, should_continue)?))
 }
 
 fn erase_both(
@@ -75,7 +75,7 @@ fn erase_both(
     uploads.set_progress(&UploadProgress { version, segment, offset, time_ms, ..uploads.progress()? })?;
     let referenced = state.referenced();
     let old = objects.iter().filter(|object| is_collectable(&object.name) && !referenced.contains(&object.name));
-    for object in old.chain(aside::expired(&objects, plan.time_ms)) {
+    for object in old.chain(histories::expired(&objects, plan.time_ms)) {
         bucket.delete(&object.name, should_continue)?;
     }
     bucket.folder().map_or(Ok(()), |folder| folder.remove_unfinished())?;

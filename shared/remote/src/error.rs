@@ -39,7 +39,7 @@ pub enum RemoteError {
     /// The bucket has commits that the store lacks or cannot compare.
     #[error(
         "{url} has versions up to {remote_version}, and this store has diverged from them or lacks the \
-         history to check. Restore from the prefix, or set its history aside with `maniac backup --replace` or \
+         history to check. Restore from the prefix, or replace its history with `maniac backup --replace` or \
          maniac_remote(url, options, 'replace')"
     )]
     Diverged { url: String, remote_version: Version },

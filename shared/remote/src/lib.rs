@@ -38,11 +38,11 @@ pub use format::DecodeError;
 pub use restore::freshness::{Freshness, replica_failure};
 pub use restore::replica::replica;
 pub use restore::staging::restore;
-pub use upload::aside::{History, histories};
 pub use upload::background::{
     adopt, collect_garbage, connect, disconnect, finish, resume, transfer_progress, verify, wait,
 };
-pub use upload::divergence::{Comparison, compare, is_last_writer, upload_aside};
+pub use upload::divergence::{Comparison, compare, is_last_writer, upload_diverged};
 pub use upload::garbage::BucketGarbage;
+pub use upload::histories::{History, histories};
 pub use upload::lease::{Lease, LeaseState};
 pub use upload::verify::{Depth, Verification};

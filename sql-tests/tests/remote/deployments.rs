@@ -1,4 +1,4 @@
-//! Leases, handovers and histories that are set aside. The cases are in `hosts/deployments.py`.
+//! Leases, handovers and diverged histories. The cases are in `hosts/deployments.py`.
 
 use maniac_sql_tests::python::run_cases;
 

@@ -32,12 +32,12 @@ pub fn erase(call: &Call<'_>) -> VfsResult<String> {
             Some(VersionRef::Version(version)) => version,
             Some(other) => store.refs().resolve(database.branch(), other)?,
         };
-        let (plan, aside) = maniac_remote::erase(store, first, dry_run, &call.should_continue())?;
+        let (plan, diverged) = maniac_remote::erase(store, first, dry_run, &call.should_continue())?;
         let mut remaining = Vec::from_iter(plan.holders.iter().map(holder));
         remaining.extend(
-            aside
+            diverged
                 .iter()
-                .map(|url| item("history set aside", url, "delete this folder if you need none of its commits")),
+                .map(|url| item("diverged history", url, "delete this folder if you need none of its commits")),
         );
         if !dry_run && !remove_abandoned_copy(store)? {
             remaining.push(item("verification", "running", "its copy is removed when it ends"));

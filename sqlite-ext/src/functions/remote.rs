@@ -87,7 +87,7 @@ pub fn compare(call: &Call<'_>) -> VfsResult<String> {
 
 pub fn upload_diverged(call: &Call<'_>) -> VfsResult<String> {
     let (url, options) = bucket(call)?;
-    let (url, uploaded) = maniac_remote::upload_aside(&call.store()?, &url, &options, &call.should_continue())?;
+    let (url, uploaded) = maniac_remote::upload_diverged(&call.store()?, &url, &options, &call.should_continue())?;
     Ok(json!({"url": url, "uploaded": uploaded}).to_string())
 }
 

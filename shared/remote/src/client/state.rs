@@ -11,8 +11,8 @@ use maniac_store::{LogPiece, LogPosition, Store, StoreError};
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::error::RemoteError;
 use crate::format::{
-    Archive, FOREIGN, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, index_name, is_aside,
-    is_index, own_checksum,
+    Archive, FOREIGN, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, index_name,
+    is_diverged_history, is_index, own_checksum,
 };
 
 /// The timestamp of garbage that the published root still refers to. `write_index` replaces it.
@@ -179,13 +179,13 @@ impl BucketState {
     }
 
     /// Returns the objects that became garbage at or before `since_ms`. The previous index is
-    /// excluded, because it is the fallback if the current one is lost. So are the histories that
-    /// are set aside, which the retention covers.
+    /// excluded, because it is the fallback if the current one is lost. So are the diverged
+    /// histories, which the retention covers.
     pub fn garbage_since(&self, since_ms: i64) -> Vec<&str> {
         let garbage = || self.index.garbage.iter().map(|(since_ms, name)| (*since_ms, name.as_str()));
         let spare = garbage().map(|(_, name)| name).filter(|name| is_index(name)).max();
         garbage()
-            .filter(|(since, name)| *since <= since_ms && !is_aside(name) && Some(*name) != spare)
+            .filter(|(since, name)| *since <= since_ms && !is_diverged_history(name) && Some(*name) != spare)
             .map(|(_, name)| name)
             .collect()
     }

@@ -125,11 +125,11 @@ pub fn is_index(name: &str) -> bool {
     name.starts_with("index/")
 }
 
-/// The folder of the histories that are set aside. Each is a complete prefix of its own.
-pub const ASIDE: &str = "aside";
+/// The folder of the diverged histories. Each is a complete prefix of its own.
+pub const DIVERGED_FOLDER: &str = "aside";
 
-pub fn is_aside(name: &str) -> bool {
-    name.split('/').next() == Some(ASIDE)
+pub fn is_diverged_history(name: &str) -> bool {
+    name.split('/').next() == Some(DIVERGED_FOLDER)
 }
 
 /// The names of Maniac's objects, with `#` for a hexadecimal digit. Other objects are never

@@ -84,7 +84,7 @@ pub fn bucket_in_use(remote: &Remote) -> Result<Arc<Bucket>, RemoteError> {
 
 /// Makes the store the writer of a bucket, saves that setting, and starts background uploads.
 /// `options` is a JSON object, or empty. If the store has diverged and `replaces` is set, the bucket's
-/// history is set aside.
+/// history is kept as a diverged history.
 ///
 /// # Errors
 /// `BadUrl`, `BadOptions` or `Storage` if the bucket is unusable. `AnotherStore` or `Diverged` if

@@ -1,4 +1,5 @@
-//! Compares a store with a prefix, and uploads it aside if it cannot continue that history.
+//! Compares a store with a prefix, and uploads a store that cannot continue it as a diverged
+//! history.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use crate::error::{RemoteError, io};
 use crate::format::seekable::decompress_object;
 use crate::format::{Encoding, ROOT_NAME, Root};
 use crate::lock::lock_task;
-use crate::upload::aside::{self, DIVERGED};
+use crate::upload::histories::{self, DIVERGED};
 use crate::upload::local_piece::LocalPiece;
 use crate::upload::uploader::Uploader;
 use crate::upload::writer::WriterId;
@@ -126,23 +127,22 @@ fn has_received(
 ///
 /// # Errors
 /// `BadUrl`, `BadOptions` or `Storage` if the bucket is unusable.
-pub fn upload_aside(
+pub fn upload_diverged(
     store: &Arc<Store>,
     url: &str,
     options: &str,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(String, bool), RemoteError> {
     let bucket = Bucket::open(url, options)?;
-    let _lock = lock_task(bucket.disk(), store.path(), Task::Upload, "uploading aside", should_continue)?;
+    let _lock = lock_task(bucket.disk(), store.path(), Task::Upload, "uploading a diverged history", should_continue)?;
     let writer = bucket.disk().random().map_err(io(store.path(), "find a random number for"))?;
     let (newest, mut found) = (newest_commit(store)?, None);
     // The name begins with a part of the store's id, so that other stores need not be read.
-    let name = aside::folder_name(DIVERGED, (store.id().0 as u64) << 32 | u64::from(writer as u32));
+    let name = histories::folder_name(DIVERGED, (store.id().0 as u64) << 32 | u64::from(writer as u32));
     let own = format!("{}/{}", bucket.url(), &name[..name.len() - 8]);
-    for (_, aside) in
-        aside::list(&bucket, should_continue)?.into_iter().filter(|(_, aside)| aside.url().starts_with(&own))
-    {
-        let uploader = Uploader::new(aside, writer);
+    let folders = histories::list(&bucket, should_continue)?;
+    for (_, folder) in folders.into_iter().filter(|(_, folder)| folder.url().starts_with(&own)) {
+        let uploader = Uploader::new(folder, writer);
         match uploader.read_continuable(store, should_continue) {
             Ok(state) if state.root.end.version >= newest => return Ok((uploader.bucket().url().to_owned(), false)),
             Ok(_) => found = Some(uploader),

@@ -7,7 +7,7 @@ use maniac_store::Store;
 use crate::client::bucket::ShouldContinue;
 use crate::error::RemoteError;
 use crate::format::{is_collectable, is_index};
-use crate::upload::aside;
+use crate::upload::histories;
 use crate::upload::uploader::{GRACE_MS, Uploader};
 
 /// Objects that nothing refers to.
@@ -42,7 +42,7 @@ impl Uploader {
             let reason = "it is missing. Call maniac_remote_verify() to upload it again".into();
             return Err(RemoteError::Corrupt { url: self.bucket().url().to_owned(), object, reason });
         }
-        for object in aside::expired(&objects, aside::retained_since(store)?) {
+        for object in histories::expired(&objects, histories::retained_since(store)?) {
             garbage.bytes += object.bytes;
             garbage.objects.push(object.name.clone());
         }

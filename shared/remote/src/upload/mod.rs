@@ -1,11 +1,11 @@
 //! Uploads new log entries and checkpoints to object storage, and maintains the bucket.
 
-pub mod aside;
 pub mod background;
 pub mod checkpoint;
 mod compaction;
 pub mod divergence;
 pub mod garbage;
+pub mod histories;
 pub mod lease;
 mod lease_file;
 pub mod local_file;

@@ -24,10 +24,10 @@ use crate::client::salvage::{Salvaged, salvage};
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
 use crate::format::key_file::{data_keys, has_same_keys, is_intact};
-use crate::format::{Index, ROOT_NAME, Root, StoredPiece, is_aside, is_index};
-use crate::upload::aside::{self, has_history_of};
+use crate::format::{Index, ROOT_NAME, Root, StoredPiece, is_diverged_history, is_index};
 use crate::upload::checkpoint::CheckpointSender;
 use crate::upload::compaction::{LogCompactor, merge_small_pieces};
+use crate::upload::histories::{self, has_history_of};
 use crate::upload::lease::check_not_taken;
 use crate::upload::local_piece::{LocalPiece, send_compressed, send_piece};
 
@@ -120,12 +120,12 @@ impl Uploader {
         Ok(())
     }
 
-    /// Sets the bucket's history aside, and uploads the store in its place.
+    /// Keeps the bucket's history as a diverged one, and uploads the store in its place.
     pub fn supersede(&mut self, store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
         check_not_taken(&self.bucket, store.path(), should_continue)?;
         let state = BucketState::read(&self.bucket, should_continue)?;
         let mut state = state.ok_or_else(|| RemoteError::Empty { url: self.bucket.url().to_owned() })?;
-        aside::keep(&self.bucket, &mut state, should_continue)?;
+        histories::keep(&self.bucket, &mut state, should_continue)?;
         self.replace_all(store, state, should_continue)
     }
 
@@ -228,7 +228,7 @@ impl Uploader {
         self.send(store, state, true, should_continue).map(drop)
     }
 
-    /// Uploads the whole store in place of its own history, of which nothing is set aside.
+    /// Uploads the whole store in place of its own history, of which no copy is kept.
     pub fn start_generation(
         &mut self,
         store: &Arc<Store>,
@@ -499,7 +499,7 @@ impl Uploader {
             Ok(_) | Err(StoreError::Log(LogError::Purged { .. })) => {
                 tracing::info!(url = self.bucket.url(), "cannot continue the log in the bucket; replacing it");
                 if !state.lacks_base() && !has_history_of(store, state)? {
-                    aside::keep(&self.bucket, state, should_continue)?;
+                    histories::keep(&self.bucket, state, should_continue)?;
                 }
                 restarts_log = true;
                 state.root.key = key;
@@ -674,12 +674,11 @@ impl Uploader {
             return Ok(false);
         }
         self.gc_failure = None;
-        let (mut due, retained_ms) = (state.garbage_since(old), aside::retained_since(store)?);
-        let histories = state
-            .index
-            .garbage
-            .iter()
-            .filter(|(since_ms, name)| is_aside(name) && since_ms.saturating_add(GRACE_MS) <= retained_ms);
+        let (mut due, retained_ms) = (state.garbage_since(old), histories::retained_since(store)?);
+        let histories =
+            state.index.garbage.iter().filter(|(since_ms, name)| {
+                is_diverged_history(name) && since_ms.saturating_add(GRACE_MS) <= retained_ms
+            });
         due.extend(histories.map(|(_, name)| name.as_str()));
         if due.iter().all(|name| is_index(name) && !is_new) {
             return Ok(false);
@@ -688,7 +687,7 @@ impl Uploader {
         for name in due {
             let deleted = match name {
                 _ if referenced.contains(name) => Ok(()),
-                _ if is_aside(name) => aside::delete_expired(&self.bucket, retained_ms, should_continue),
+                _ if is_diverged_history(name) => histories::delete_expired(&self.bucket, retained_ms, should_continue),
                 _ => self.bucket.delete(name, should_continue),
             };
             match deleted {

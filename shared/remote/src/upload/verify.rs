@@ -20,7 +20,7 @@ use crate::client::state::BucketState;
 use crate::error::RemoteError;
 use crate::files::checksum_of;
 use crate::format::{Encoding, Index, ROOT_NAME, Root};
-use crate::upload::aside::has_history_of;
+use crate::upload::histories::has_history_of;
 use crate::upload::lease::check_not_taken;
 use crate::upload::local_file::LocalFile;
 use crate::upload::local_piece::LocalPiece;

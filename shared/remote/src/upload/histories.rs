@@ -1,4 +1,4 @@
-//! Keeps, lists and expires the histories that are set aside. See docs/design/112.
+//! Keeps, lists and expires the diverged histories. See docs/design/112.
 //!
 //! Each is a complete prefix, `aside/KIND-ID`, and refers to no object outside it.
 
@@ -11,7 +11,7 @@ use crate::client::bucket::{Bucket, ListedObject, ShouldContinue};
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
 use crate::format::key_file::master_key_id;
-use crate::format::{ASIDE, LEASE_NAME, ROOT_NAME, Root, is_collectable, own_checksum};
+use crate::format::{DIVERGED_FOLDER, LEASE_NAME, ROOT_NAME, Root, is_collectable, own_checksum};
 
 /// The kind of a history that the prefix had before it was replaced. It expires.
 const REPLACED: &str = "replaced";
@@ -33,15 +33,15 @@ pub struct History {
     pub key_id: Option<u64>,
 }
 
-/// Lists the prefix's own history, and then those that are set aside, oldest first.
+/// Lists the prefix's own history, and then the diverged ones, oldest first.
 ///
 /// # Errors
 /// `BadUrl`, `BadOptions` or `Storage` if the bucket is unusable.
 pub fn histories(url: &str, options: &str, should_continue: ShouldContinue<'_>) -> Result<Vec<History>, RemoteError> {
     let bucket = Bucket::open(url, options)?;
-    let aside = list(&bucket, should_continue)?;
+    let diverged = list(&bucket, should_continue)?;
     let mut found = Vec::new();
-    for (kind, bucket) in [("current".to_owned(), bucket)].into_iter().chain(aside) {
+    for (kind, bucket) in [("current".to_owned(), bucket)].into_iter().chain(diverged) {
         let (newest, key_id) = match bucket.get(ROOT_NAME, should_continue)?.map(|(bytes, _)| Root::decode(&bytes)) {
             Some(Ok(Root { end, time_ms, key, .. })) if end.version > Version(0) => {
                 (Some((end.version, time_ms)), master_key_id(&key))
@@ -55,50 +55,50 @@ pub fn histories(url: &str, options: &str, should_continue: ShouldContinue<'_>) 
     Ok(found)
 }
 
-/// Returns the kind and the prefix of each history that is set aside.
+/// Returns the kind and the prefix of each diverged history.
 pub fn list(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Vec<(String, Bucket)>, RemoteError> {
-    let objects = bucket.below(ASIDE).list(should_continue)?;
+    let objects = bucket.below(DIVERGED_FOLDER).list(should_continue)?;
     let history = |object: &ListedObject| {
         let (name, _) = object.name.split_once('/').filter(|(_, rest)| *rest == ROOT_NAME)?;
-        Some((name.split_once('-')?.0.to_owned(), bucket.below(&format!("{ASIDE}/{name}"))))
+        Some((name.split_once('-')?.0.to_owned(), bucket.below(&format!("{DIVERGED_FOLDER}/{name}"))))
     };
     Ok(objects.iter().filter_map(history).collect())
 }
 
-/// Returns the URL of each folder that is set aside, even if its history is incomplete.
+/// Returns the URL of each diverged history, even if it is incomplete.
 pub fn folders(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Vec<String>, RemoteError> {
-    let aside = bucket.below(ASIDE);
-    let objects = aside.list(should_continue)?;
+    let diverged = bucket.below(DIVERGED_FOLDER);
+    let objects = diverged.list(should_continue)?;
     let data = objects
         .iter()
         .filter_map(|object| object.name.split_once('/'))
         .filter(|(_, name)| *name == ROOT_NAME || is_collectable(name));
     Ok(BTreeSet::from_iter(data.map(|(folder, _)| folder))
         .iter()
-        .map(|name| aside.below(name).url().to_owned())
+        .map(|name| diverged.below(name).url().to_owned())
         .collect())
 }
 
 /// Returns the folder of a history, relative to the prefix.
 pub fn folder_name(kind: &str, id: u64) -> String {
-    format!("{ASIDE}/{kind}-{id:016x}")
+    format!("{DIVERGED_FOLDER}/{kind}-{id:016x}")
 }
 
-/// Copies the published history aside, and schedules its expiry in `state`, which will replace it.
-/// A retry copies only the objects that are still missing.
+/// Keeps the published history as a diverged one, and schedules its expiry in `state`, which will
+/// replace it. A retry copies only the objects that are still missing.
 pub fn keep(bucket: &Bucket, state: &mut BucketState, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
     let published =
         BucketState::read(bucket, should_continue)?.filter(|published| published.root.number == state.root.number);
     let published = published.ok_or_else(|| RemoteError::ConcurrentUpload { url: bucket.url().to_owned() })?;
     let (root, mut missing) = (published.root.encode(), published.referenced());
     let name = folder_name(REPLACED, own_checksum(&root));
-    let aside = bucket.below(&name);
-    for object in aside.list(should_continue)? {
+    let diverged = bucket.below(&name);
+    for object in diverged.list(should_continue)? {
         missing.remove(&object.name);
     }
-    aside.copy_from_parent(&Vec::from_iter(missing), should_continue)?;
-    aside.put(ROOT_NAME, root, should_continue)?;
-    tracing::warn!(url = aside.url(), "the bucket's history is replaced; a copy is kept for the retention");
+    diverged.copy_from_parent(&Vec::from_iter(missing), should_continue)?;
+    diverged.put(ROOT_NAME, root, should_continue)?;
+    tracing::warn!(url = diverged.url(), "the bucket's history is replaced; a copy is kept for the retention");
     state.index.garbage.push((bucket.disk().now_ms(), name));
     Ok(())
 }
@@ -115,7 +115,7 @@ pub fn retained_since(store: &Store) -> Result<i64, RemoteError> {
 /// Selects the objects of the replaced histories that were last written before `since_ms`. Roots
 /// come first, so that a history which is partly deleted is not listed.
 pub fn expired(objects: &[ListedObject], since_ms: i64) -> Vec<&ListedObject> {
-    let prefix = format!("{ASIDE}/{REPLACED}-");
+    let prefix = format!("{DIVERGED_FOLDER}/{REPLACED}-");
     let replaced = objects.iter().filter_map(|object| {
         let (id, name) = object.name.strip_prefix(&prefix)?.split_once('/')?;
         (is_collectable(name) || [ROOT_NAME, LEASE_NAME].contains(&name)).then_some((id, object))
