@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{Kind, Version};
-use maniac_history::{Follower, HistoryError, Stream, TableRow, TableRows};
+use maniac_history::{HistoryError, Stream, StreamReader, TableRow, TableRows};
 use maniac_store::{Entry, OpenOptions, Store, StoreError, VersionRef};
 
 use crate::cursor::Cursor;
@@ -42,7 +42,7 @@ impl ConsumerError {
 /// Reads the transactions of a branch in commit order.
 pub struct Consumer {
     store: Arc<Store>,
-    follower: Follower,
+    reader: StreamReader,
     cursor: Option<(PathBuf, Cursor)>,
     /// The current transaction and its remaining rows.
     rows: Option<(Version, TableRows)>,
@@ -65,7 +65,7 @@ impl Consumer {
         let after = cursor.as_ref().map_or(from, |(_, cursor)| cursor.version().max(from));
         // A version after the head must belong to another store, and is rejected.
         store.refs().resolve(branch, VersionRef::Version(after))?;
-        Ok(Consumer { follower: Stream::new(&store, branch).catch_up(after)?, store, cursor, rows: None })
+        Ok(Consumer { reader: Stream::new(&store, branch).catch_up(after)?, store, cursor, rows: None })
     }
 
     /// Returns the head of the branch.
@@ -75,7 +75,7 @@ impl Consumer {
     pub fn head(&self) -> Result<Version, ConsumerError> {
         self.store.cluster_node().check_confirmed()?;
         self.store.cluster_node().wait_for_pending()?;
-        Ok(self.follower.stream().head()?)
+        Ok(self.reader.stream().head()?)
     }
 
     /// Returns the next transaction, if there is one. [`Consumer::next_row`] returns its rows.
@@ -84,7 +84,7 @@ impl Consumer {
     /// Fails if the transaction cannot be read or is no longer retained.
     pub fn next_transaction(&mut self) -> Result<Option<Entry>, ConsumerError> {
         self.rows = None;
-        let Some((entry, rows)) = self.follower.poll()? else { return Ok(None) };
+        let Some((entry, rows)) = self.reader.poll()? else { return Ok(None) };
         self.rows = Some((entry.version, rows));
         Ok(Some(entry))
     }
@@ -104,7 +104,7 @@ impl Consumer {
     /// # Errors
     /// Fails if the branch cannot be read.
     pub fn wait(&self, timeout: Option<Duration>) -> Result<bool, ConsumerError> {
-        Ok(self.follower.wait(timeout)?)
+        Ok(self.reader.wait(timeout)?)
     }
 
     /// Durably records that all transactions up to `version` have been processed.
@@ -112,7 +112,7 @@ impl Consumer {
     /// # Errors
     /// Fails if the version was not delivered, or there is no writable cursor file.
     pub fn acknowledge(&mut self, version: Version) -> Result<(), ConsumerError> {
-        let delivered = self.follower.last_version();
+        let delivered = self.reader.last_version();
         if version > delivered {
             let message = format!("version {version} cannot be acknowledged: {delivered} was delivered last");
             return Err(ConsumerError::Misuse(message));

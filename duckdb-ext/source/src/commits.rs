@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use maniac_base::{Kind, Version};
 use maniac_changeset::{Change, ChangesetError, Item, Op, Reader, Record, TableHeader, Target};
-use maniac_history::{Follower, HistoryError, sound_difference};
+use maniac_history::{HistoryError, StreamReader, sound_difference};
 use maniac_sqlite_format::{Selection, Table};
 use maniac_store::{Entry, Snapshot, Unreadable};
 
@@ -25,7 +25,7 @@ const LARGE_CHANGESET_BYTES: usize = 1 << 20;
 
 pub struct LocalCommits {
     source: LocalSource,
-    follower: Follower,
+    reader: StreamReader,
     wanted: TableFilter,
     /// The last readable version, while the entries after it are unreadable.
     gap: Option<Version>,
@@ -34,8 +34,8 @@ pub struct LocalCommits {
 }
 
 impl LocalCommits {
-    pub fn new(source: LocalSource, follower: Follower, wanted: TableFilter) -> LocalCommits {
-        LocalCommits { source, follower, wanted, gap: None, virtual_tables: VirtualTables::default() }
+    pub fn new(source: LocalSource, reader: StreamReader, wanted: TableFilter) -> LocalCommits {
+        LocalCommits { source, reader, wanted, gap: None, virtual_tables: VirtualTables::default() }
     }
 
     /// Returns the reason why an entry's changes to the wanted tables cannot be read. The first
@@ -73,7 +73,7 @@ impl Commits for LocalCommits {
         let mut wanted = |version, table: &Table, extent| {
             filtered_name(table, extent, &*self.wanted).is_some_and(|name| follows(version, name, extent))
         };
-        let Some(entry) = self.follower.next_wanted(&mut wanted) else { return Ok(None) };
+        let Some(entry) = self.reader.next_wanted(&mut wanted) else { return Ok(None) };
         let mut entry = entry.map_err(failed)?;
         if let Some(reason) = self.unreadable_reason(&mut entry).map_err(failed)? {
             self.gap.get_or_insert(entry.base);

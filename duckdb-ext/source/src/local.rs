@@ -101,8 +101,8 @@ impl Source for LocalSource {
     }
 
     fn commits(&self, after: Version, wanted: TableFilter) -> Result<Box<dyn Commits>> {
-        let follower = self.stream().resume(after).map_err(|error| self.of_history(error))?;
-        Ok(Box::new(LocalCommits::new(self.clone(), follower, wanted)))
+        let reader = self.stream().catch_up(after).map_err(|error| self.of_history(error))?;
+        Ok(Box::new(LocalCommits::new(self.clone(), reader.assume_readable(), wanted)))
     }
 
     fn differing(&self, (of, from): (&Identity, Version), to: Version, max_bytes: u64) -> Result<Option<Commit>> {

@@ -6,7 +6,8 @@ use maniac_base::{BranchId, Version};
 use maniac_changeset::Group;
 use maniac_store::Store;
 
-use crate::{HistoryError, difference, entries};
+use crate::difference::whole_difference;
+use crate::{HistoryError, Stream};
 
 /// Returns the session changeset from version `from` of a branch to version `to`. It has the net
 /// change of each row, and is empty if no row changed.
@@ -21,11 +22,11 @@ pub fn changeset(store: &Arc<Store>, branch: BranchId, from: Version, to: Versio
         return Err(HistoryError::Backwards { from, to });
     }
     let mut group = Group::new();
-    for entry in entries(store, branch, from)?.transactions().up_to(to) {
+    for entry in Stream::new(store, branch).follow(from)?.up_to(to) {
         let entry = entry?;
         if !entry.schema.is_empty() || !entry.unreadable.is_empty() || entry.reaches != entry.base {
             let (older, newer) = (store.snapshot(branch, from)?, store.snapshot(branch, to)?);
-            return Ok(difference(&older, &newer)?.changeset);
+            return whole_difference(&older, &newer);
         }
         group.add(&entry.changeset).map_err(|source| HistoryError::Changeset { version: entry.version, source })?;
     }

@@ -11,9 +11,9 @@ use std::ops::ControlFlow;
 use maniac_base::{PageNo, PageSource, Version};
 use maniac_diff::Extent;
 use maniac_sqlite_format::Table;
-use maniac_store::{Entry, EntryKind, Header, Snapshot, StoreError};
+use maniac_store::{Entry, Header, Snapshot, StoreError};
 
-use crate::compare::compare;
+use crate::compare::{derive_changesets, spanning_entry};
 use crate::{HistoryError, Stream};
 
 /// A run of unconsumed transactions, of which only the headers have been read.
@@ -49,33 +49,15 @@ impl Backlog {
         let Backlog { bytes, time_ms, before, after, pages, .. } = self;
         let version = after.version();
         let mut choice = ControlFlow::Continue(true);
-        let compared = compare(&before, &after, &pages, None, &mut |table, extent| {
+        let mut entry = spanning_entry(after.branch(), [before.version(), version], time_ms, pages);
+        let compared = derive_changesets(&mut entry, [&before, &after], &mut |_, table, extent| {
             if choice.is_continue() {
                 choice = wanted(version, table, extent);
             }
             choice == ControlFlow::Continue(true)
         });
-        let compared = compared.map_err(|source| HistoryError::Diff { version, source })?;
-        let entry = Entry {
-            version,
-            branch: after.branch(),
-            base: before.version(),
-            time_ms,
-            kind: EntryKind::Transaction,
-            is_resync: false,
-            fast_forward: false,
-            bytes,
-            pages,
-            schema: compared.schema,
-            changeset: compared.changeset,
-            derived: false,
-            references: None,
-            left_out: compared.left_out,
-            since: before.version(),
-            reaches: before.version(),
-            unreadable: Vec::new(),
-        };
-        Ok(choice.is_continue().then_some(entry))
+        compared.map_err(|source| HistoryError::Diff { version, source })?;
+        Ok(choice.is_continue().then_some(Entry { bytes, derived: false, ..entry }))
     }
 }
 

@@ -4,43 +4,64 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use maniac_base::{PageError, PageNo, PageSource};
+use maniac_base::{BranchId, PageError, PageNo, PageSource, Version};
 use maniac_diff::{DiffError, Extent, RowList, TableFilter, Tracker, resolve_filtered};
 use maniac_sqlite_format::Table;
-use maniac_store::Snapshot;
+use maniac_store::{Entry, EntryKind, Snapshot};
 
-/// The changesets that a comparison of pages has produced.
-pub struct Comparison {
-    pub schema: Vec<u8>,
-    pub changeset: Vec<u8>,
-    /// The changed tables that the filter rejected.
-    pub left_out: Vec<String>,
+/// Decides whether to derive a table's rows, given the version, the table at that version, and the
+/// estimated size of its changes.
+pub type EntryFilter<'f> = &'f mut dyn FnMut(Version, &Table, Extent) -> bool;
+
+/// Returns one transaction that stands for all those between two versions. Its changesets have yet
+/// to be derived.
+pub fn spanning_entry(branch: BranchId, [base, version]: [Version; 2], time_ms: i64, pages: Vec<PageNo>) -> Entry {
+    Entry {
+        version,
+        branch,
+        base,
+        time_ms,
+        kind: EntryKind::Transaction,
+        is_resync: false,
+        fast_forward: false,
+        bytes: 0,
+        pages,
+        schema: Vec::new(),
+        changeset: Vec::new(),
+        derived: true,
+        references: None,
+        left_out: Vec::new(),
+        since: base,
+        reaches: base,
+        unreadable: Vec::new(),
+    }
 }
 
-/// Derives the changes from `before` to `after` in `pages`, or from `references` if there are any.
-/// The rows of tables that `wanted` rejects are omitted.
-pub fn compare(
-    before: &Snapshot,
-    after: &Snapshot,
-    pages: &[PageNo],
-    references: Option<&[u8]>,
-    wanted: &mut dyn FnMut(&Table, Extent) -> bool,
-) -> Result<Comparison, DiffError> {
+/// Derives the changesets of an entry from its pages, or from its references if it has any. The
+/// rows of tables that `wanted` rejects are omitted. After an error, the entry is unchanged.
+pub fn derive_changesets(
+    entry: &mut Entry,
+    [before, after]: [&Snapshot; 2],
+    wanted: EntryFilter<'_>,
+) -> Result<(), DiffError> {
     let (before, after) = (&ScannedSnapshot::new(before), &ScannedSnapshot::new(after));
     let mut left_out = Vec::new();
     let filter: TableFilter<'_> = &mut |table, extent| {
-        let wanted = wanted(table, extent);
+        let wanted = wanted(entry.version, table, extent);
         if !wanted {
             left_out.push(table.name.clone());
         }
         wanted
     };
-    if let Some(references) = references {
-        let changeset = resolve_filtered(before, after, references, filter)?;
-        return Ok(Comparison { schema: Vec::new(), changeset, left_out });
-    }
-    let captured = Tracker::new(before)?.capture_filtered(before, after, pages, filter)?;
-    Ok(Comparison { schema: captured.schema, changeset: captured.changeset, left_out })
+    (entry.schema, entry.changeset) = match &entry.references {
+        Some(references) => (Vec::new(), resolve_filtered(before, after, references, filter)?),
+        None => {
+            let captured = Tracker::new(before)?.capture_filtered(before, after, &entry.pages, filter)?;
+            (captured.schema, captured.changeset)
+        }
+    };
+    entry.left_out = left_out;
+    Ok(())
 }
 
 /// Returns the changeset of `sqlite_schema` and the positions of the changed rows. `tracker` is at

@@ -16,16 +16,8 @@ use crate::settings::{SEQUENCE_TABLE, Settings};
 use crate::span::Span;
 use crate::{HistoryError, TableRow};
 
-/// The changes that lead from one snapshot to another.
-#[derive(Debug)]
-pub struct Difference {
-    /// A changeset of `sqlite_schema`, keyed by rowid.
-    pub schema: Vec<u8>,
-    /// The row changes, with the columns of the newer schema.
-    pub changeset: Vec<u8>,
-}
-
-/// Returns the difference between two snapshots, which may be on different branches.
+/// Returns the difference between two snapshots, which may be on different branches: the changeset
+/// of `sqlite_schema`, and that of the rows in pieces, with the columns of the newer schema.
 ///
 /// If one transaction separates them, its changesets are read from the log. Otherwise the differing
 /// pages are compared. That reads the schema and the interior b-tree pages of `from`: only for the
@@ -33,24 +25,20 @@ pub struct Difference {
 ///
 /// # Errors
 /// `Store` or `Diff` if a page cannot be read or is malformed.
-pub fn difference(from: &Snapshot, to: &Snapshot) -> Result<Difference, HistoryError> {
-    if let Some(difference) = logged(from, to) {
-        return Ok(difference);
-    }
-    let captured = compare_pages(from, to, |tracker, pages| tracker.capture(from, to, pages))?;
-    Ok(Difference { schema: captured.schema, changeset: captured.changeset })
-}
-
-/// Returns the [`difference`]: the changeset of `sqlite_schema`, and that of the rows in pieces.
-///
-/// # Errors
-/// Fails like [`difference`].
 pub fn difference_in_pieces(from: &Snapshot, to: &Snapshot) -> Result<(Vec<u8>, Pieces), HistoryError> {
-    if let Some(Difference { schema, changeset }) = logged(from, to) {
+    if let Some((schema, changeset)) = logged(from, to) {
         return Ok((schema, Pieces::Whole(changeset)));
     }
     let (schema, rows) = compare_pages(from, to, |tracker, pages| list_rows(tracker, [from, to], pages, None))?;
     Ok((schema, Pieces::Listed(rows, Box::new([from.clone(), to.clone()]))))
+}
+
+/// Returns the row changes of [`difference_in_pieces`] as one changeset.
+pub fn whole_difference(from: &Snapshot, to: &Snapshot) -> Result<Vec<u8>, HistoryError> {
+    match logged(from, to) {
+        Some((_, changeset)) => Ok(changeset),
+        None => Ok(compare_pages(from, to, |tracker, pages| tracker.capture(from, to, pages))?.changeset),
+    }
 }
 
 /// Passes `compare` a tracker at `from` and the pages that differ.
@@ -78,7 +66,7 @@ fn compare_pages<T>(
 
 /// Reads the difference from the log if exactly one transaction separates the snapshots. Also
 /// returns `None` if that entry is pruned or corrupt, because the pages can still be compared.
-fn logged(from: &Snapshot, to: &Snapshot) -> Option<Difference> {
+fn logged(from: &Snapshot, to: &Snapshot) -> Option<(Vec<u8>, Vec<u8>)> {
     let (branch, version) = (to.branch(), to.version());
     if from.branch() != branch || from.version() >= version || from.is_draft() || to.is_draft() {
         return None;
@@ -90,16 +78,16 @@ fn logged(from: &Snapshot, to: &Snapshot) -> Option<Difference> {
         None if is_all && !entry.derived => entry.changeset,
         _ => return None,
     };
-    Some(Difference { schema: entry.schema, changeset })
+    Some((entry.schema, changeset))
 }
 
-/// Returns the [`difference`] as rows, for all tables or `only` for one.
+/// Returns the difference as rows, for all tables or `only` for one.
 ///
 /// Rows of `sqlite_schema` come first, except those that differ only in their root page. Header
 /// fields and AUTOINCREMENT counters follow, and then the rows of the other tables.
 ///
 /// # Errors
-/// Fails like [`difference`], or with `Schema` if a schema cannot be read.
+/// Fails like [`difference_in_pieces`], or with `Schema` if a schema cannot be read.
 pub fn difference_rows(
     from: &Snapshot,
     to: &Snapshot,

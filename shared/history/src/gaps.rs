@@ -9,12 +9,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use maniac_base::{BranchId, Value, Version};
+use maniac_base::{Value, Version};
 use maniac_diff::{DiffError, Readable, Trees, UnreadableTable};
 use maniac_sqlite_format::{Selection, Table};
-use maniac_store::{Entry, Snapshot, Store, Unreadable};
+use maniac_store::{Entry, Snapshot, Unreadable};
 
-use crate::{HistoryError, JsonObject};
+use crate::{HistoryError, JsonObject, Stream};
 
 #[derive(Default)]
 pub struct Gaps {
@@ -59,8 +59,7 @@ impl Gaps {
 
 /// Derives the changes of the readable tables, and records the other tables in `gaps`.
 pub struct GapReader<'t> {
-    pub store: &'t Arc<Store>,
-    pub branch: BranchId,
+    pub stream: &'t Stream,
     pub gaps: &'t mut Gaps,
 }
 
@@ -91,7 +90,7 @@ impl GapReader<'_> {
         trees: Trees,
         left_out: &[UnreadableTable],
     ) -> Result<Result<Side, String>, HistoryError> {
-        let snapshot = self.store.snapshot(self.branch, at)?;
+        let snapshot = self.stream.snapshot(at)?;
         match Readable::read(&snapshot, Selection::Changeset, trees, left_out) {
             Ok(readable) => Ok(Ok(Side { snapshot, readable })),
             Err(error) if error.is_invalid_content() => Ok(Err(error.reason())),
@@ -263,10 +262,7 @@ impl GapReader<'_> {
 
     fn rows_since(&self, after: &Side, table: &Table, since: Version) -> Result<Vec<u8>, HistoryError> {
         let version = after.snapshot.version();
-        let older = match self.side(since, Trees::All, &[])? {
-            Ok(older) => older,
-            Err(_) => return Ok(Vec::new()),
-        };
+        let Ok(older) = self.side(since, Trees::All, &[])? else { return Ok(Vec::new()) };
         let changes = after.readable.rows_since(&after.snapshot, (&older.snapshot, &older.readable), table);
         changes.map_err(|source| HistoryError::Diff { version, source })
     }
@@ -292,7 +288,7 @@ impl GapReader<'_> {
             entry.reaches = entry.reaches.min(since);
             changeset.extend(self.rows_since(&after, table, since)?);
         }
-        let older = self.store.snapshot(self.branch, since)?;
+        let older = self.stream.snapshot(since)?;
         let schema = Readable::schema_between(&older, &after.snapshot);
         let schema = schema.map_err(|source: DiffError| HistoryError::Diff { version: entry.version, source })?;
         Ok((schema, changeset))

@@ -15,7 +15,7 @@ use crate::counts::Counts;
 use crate::row_probe::RowProbe;
 use crate::schema_summary::{ObjectChange, summarise};
 use crate::schemas::{schema_failed, sound_schema_of};
-use crate::{HistoryError, entries};
+use crate::{HistoryError, Stream};
 
 /// The operations on rows, with their names in `maniac_log`.
 pub const ROW_OPERATIONS: [(&str, Op); 3] = [("insert", Op::Insert), ("update", Op::Update), ("delete", Op::Delete)];
@@ -57,7 +57,7 @@ impl LogSearch {
 
     /// Returns the matching entries after `after`, up to and including `up_to`.
     pub fn by_table(self, after: Version, up_to: Version) -> Result<Summaries, HistoryError> {
-        let mut entries = entries(&self.store, self.branch, after)?.up_to(up_to);
+        let mut entries = Stream::new(&self.store, self.branch).entries(after)?.up_to(up_to);
         let examine = move |counted| {
             let mut summary = self.summary(counted)?;
             if summary.counts.is_estimate && !self.admits(&summary) {
@@ -84,7 +84,7 @@ impl LogSearch {
                 Err(error) if error.kind() != Kind::Corrupt => return Err(error),
                 _ => {}
             }
-            let mut entries = entries(&self.store, self.branch, Version(entry.version.0 - 1))?;
+            let mut entries = Stream::new(&self.store, self.branch).entries(Version(entry.version.0 - 1))?;
             entries.next_counted().map(|counted| self.summary(counted?)).transpose()
         };
         Ok(Box::new(

@@ -1,4 +1,4 @@
-//! The follower of a branch's stream, on stores that the real sqlite3 writes to.
+//! The reader of a branch's stream, on stores that the real sqlite3 writes to.
 
 use std::fs;
 use std::ops::ControlFlow;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_connection::{Database, Level, Process, StoreCommitter, Target};
-use maniac_history::{Follower, HistoryError, Stream};
+use maniac_history::{HistoryError, Stream, StreamReader};
 use maniac_sql_tests::{Kind, Session, Tools};
 use maniac_store::{OpenOptions, Store, StoreError, Unreadable};
 
@@ -29,10 +29,10 @@ fn open(directory: &Path) -> Arc<Store> {
 }
 
 /// Everything that there is, as `maniac_changes` has it: version, op, table, key, old and new.
-fn all(follower: &mut Follower) -> Vec<String> {
+fn all(reader: &mut StreamReader) -> Vec<String> {
     let mut lines = Vec::new();
-    while let Some((entry, rows)) = follower.poll().unwrap() {
-        assert_eq!(follower.last_version(), entry.version);
+    while let Some((entry, rows)) = reader.poll().unwrap() {
+        assert_eq!(reader.last_version(), entry.version);
         for Unreadable { table, reason, .. } in &entry.unreadable {
             let table = table.as_deref().unwrap_or("NULL");
             lines.push(format!("{}|UNREADABLE|{table}|NULL|NULL|{{\"reason\":\"{reason}\"}}", entry.version));
@@ -47,7 +47,7 @@ fn all(follower: &mut Follower) -> Vec<String> {
     lines
 }
 
-/// Commits of every kind that a follower treats in its own way.
+/// Commits of every kind that a reader treats in its own way.
 const STEPS: [&str; 14] = [
     "CREATE TABLE t(a INTEGER PRIMARY KEY, b TEXT); CREATE TABLE other(x REAL)",
     "INSERT INTO t VALUES (1, 'one'), (2, NULL); INSERT INTO other VALUES (1.5)",
@@ -89,7 +89,7 @@ fn a_stream_resumes_from_every_version() {
     assert!(lines.iter().any(|line| line.contains("{\"b\":\"one\"}|{\"b\":\"uno\"}")), "{lines:?}");
     assert!(lines.iter().any(|line| line.contains("{\"name\":\"uno\"}|{\"name\":\"eins\"}")), "{lines:?}");
     for (position, delivered) in positions {
-        // With the schemas that another follower has left, and without.
+        // With the schemas that another reader has left, and without.
         for stream in [stream.clone(), Stream::new(&store, branch)] {
             assert_eq!(all(&mut stream.follow(position).unwrap()), lines[delivered..], "after version {position}");
         }
@@ -179,22 +179,22 @@ fn only_transactions_count_as_pending() {
     run(&mut writer, "CREATE TABLE t(a)");
     let store = open(directory.path());
     let stream = Stream::new(&store, store.refs().branch("main").unwrap().id);
-    let mut follower = stream.follow(Version(0)).unwrap();
-    all(&mut follower);
-    let start = follower.last_version();
+    let mut reader = stream.follow(Version(0)).unwrap();
+    all(&mut reader);
+    let start = reader.last_version();
     run(&mut writer, "SELECT maniac_branch_create('dev'); INSERT INTO t VALUES (1)");
     run(&mut writer, "SELECT maniac_branch_rename('dev', 'old'); INSERT INTO t VALUES (2)");
     let mut dev = sqlite(directory.path(), "old");
     run(&mut dev, "INSERT INTO t VALUES (3)");
     let (pending, since) = stream.pending(start, 100).unwrap();
     assert_eq!((pending, since.is_some()), (2, true));
-    assert!(follower.wait(Some(Duration::ZERO)).unwrap());
-    assert_eq!(all(&mut follower).len(), 2);
-    assert_eq!(stream.pending(follower.last_version(), 100).unwrap(), (0, None));
-    assert_eq!(follower.last_version(), stream.head().unwrap());
+    assert!(reader.wait(Some(Duration::ZERO)).unwrap());
+    assert_eq!(all(&mut reader).len(), 2);
+    assert_eq!(stream.pending(reader.last_version(), 100).unwrap(), (0, None));
+    assert_eq!(reader.last_version(), stream.head().unwrap());
     // Another branch's commit is none of this one's.
     run(&mut dev, "INSERT INTO t VALUES (4)");
-    assert!(!follower.wait(Some(Duration::ZERO)).unwrap());
+    assert!(!reader.wait(Some(Duration::ZERO)).unwrap());
     [writer, dev].iter_mut().for_each(|session| session.exit().unwrap());
 }
 
@@ -249,17 +249,17 @@ fn a_failed_read_is_retried() {
         fs::OpenOptions::new().write(true).open(&segment).unwrap().write_all_at(&[byte], needle as u64).unwrap();
     };
 
-    let mut follower = stream.follow(Version(0)).unwrap();
-    follower.poll().unwrap().expect("the table");
-    let position = follower.last_version();
+    let mut reader = stream.follow(Version(0)).unwrap();
+    reader.poll().unwrap().expect("the table");
+    let position = reader.last_version();
     corrupt(b'N');
     for _ in 0..2 {
-        let error = follower.poll().err().expect("a checksum that is wrong").to_string();
+        let error = reader.poll().err().expect("a checksum that is wrong").to_string();
         assert!(error.contains("corrupt"), "{error}");
-        assert_eq!(follower.last_version(), position);
+        assert_eq!(reader.last_version(), position);
     }
     corrupt(b'n');
-    let lines = all(&mut follower);
+    let lines = all(&mut reader);
     assert_eq!(lines.len(), 2, "{lines:?}");
     assert!(lines[0].contains("needle in the log"), "{lines:?}");
     writer.exit().unwrap();
@@ -290,17 +290,17 @@ fn a_tagged_version_is_caught_up_from() {
     ));
     assert_eq!(stream.pending(place, 10).unwrap().0, 1);
     assert!(stream.backlog(place).unwrap().is_none(), "there is one transaction, and nothing to join");
-    let mut follower = stream.catch_up(place).unwrap();
+    let mut reader = stream.catch_up(place).unwrap();
     let head = stream.head().unwrap();
     let difference = [
         format!("{head}|DELETE|t|{{\"a\":2}}|{{\"a\":2,\"b\":\"two\"}}|NULL"),
         format!("{head}|UPDATE|t|{{\"a\":1}}|{{\"b\":\"one\"}}|{{\"b\":\"eins\"}}"),
         format!("{head}|INSERT|t|{{\"a\":4}}|NULL|{{\"a\":4,\"b\":\"four\"}}"),
     ];
-    assert_eq!(all(&mut follower), difference);
+    assert_eq!(all(&mut reader), difference);
     run(&mut writer, "DELETE FROM t WHERE a = 3");
-    assert_eq!(all(&mut follower).len(), 1);
+    assert_eq!(all(&mut reader).len(), 1);
     run(&mut writer, "SELECT maniac_untag('mine'); SELECT maniac_gc()");
-    drop((follower, stream));
+    drop((reader, stream));
     assert!(come().catch_up(place).unwrap().next().unwrap().is_err());
 }

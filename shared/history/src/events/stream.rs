@@ -15,7 +15,7 @@ use super::scan::State;
 use super::selection::TableSelection;
 use crate::difference::difference_in_pieces;
 use crate::pieces::Pieces;
-use crate::{Bookmark, Follower, HistoryError, Stream, commit_time, schema_of};
+use crate::{Bookmark, HistoryError, Stream, StreamReader, commit_time, schema_of};
 
 const PRUNED: &str = "the retention has pruned that part of the history";
 const DIVERGED: &str = "the store has been restored or has lost commits, and no longer has that version";
@@ -109,7 +109,7 @@ pub struct Events {
     version: Version,
     step: Option<Step>,
     /// If present, it yields the transactions after `version`.
-    follower: Option<Follower>,
+    reader: Option<StreamReader>,
     planned: VecDeque<Planned>,
     has_failed: bool,
 }
@@ -139,7 +139,7 @@ impl Events {
             end: Arc::new(snapshot),
             version: Version(0),
             step: None,
-            follower: None,
+            reader: None,
             planned: VecDeque::new(),
             has_failed: false,
         };
@@ -286,7 +286,7 @@ impl Events {
             }
             origin => Changes::of_snapshot(&mut self.publication, &state, origin),
         };
-        self.follower = None;
+        self.reader = None;
         self.begin(version, self.commit_time(version)?, origin, changes);
         Ok(())
     }
@@ -302,10 +302,13 @@ impl Events {
     /// The difference of two snapshots replaces transactions that were pruned, or that left a table
     /// unreadable.
     fn begin_transaction(&mut self, limit: Arc<Snapshot>) -> Result<(), HistoryError> {
-        let mut follower = self.follower.take().map_or_else(|| self.stream.follow_readable(self.version), Ok)?;
+        let mut reader = match self.reader.take() {
+            Some(reader) => reader,
+            None => self.stream.follow(self.version)?.assume_readable(),
+        };
         let mut deferred = None;
         loop {
-            let (entry, pieces) = match follower.next_in_pieces() {
+            let (entry, pieces) = match reader.next_in_pieces() {
                 Some(Ok((entry, pieces))) if entry.version <= limit.version() => (entry, pieces),
                 Some(Err(error)) if is_pruned(&error) => return self.begin_difference(limit),
                 Some(Err(error)) => return Err(error),
@@ -318,7 +321,7 @@ impl Events {
             } else if deferred.is_some() || entry.base > self.version || entry.reaches != entry.base {
                 return self.begin_difference(self.snapshot(entry.version)?);
             } else {
-                self.follower = Some(follower);
+                self.reader = Some(reader);
                 return self.begin_entry(&entry, pieces);
             }
         }

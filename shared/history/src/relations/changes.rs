@@ -8,7 +8,7 @@ use maniac_store::{Entry, Store, Unreadable, VersionRef};
 
 use super::{Field, Point, Relation, Row, Rows, Type};
 use crate::pieces::PieceRows;
-use crate::{Follower, HistoryError, Stream, TableRow, unreadable_reason};
+use crate::{HistoryError, Stream, StreamReader, TableRow, unreadable_reason};
 
 /// The declaration of `maniac_changes`.
 pub const CHANGES: Relation = Relation {
@@ -53,13 +53,13 @@ pub fn changes(store: &Arc<Store>, branch: BranchId, of: ChangesOf) -> Result<Ro
         return Err(HistoryError::Backwards { from, to });
     }
     let (after, up_to) = of.within;
-    let follower = Stream::new(store, branch).follow(after.map_or(from, |after| after.max(from)))?;
+    let reader = Stream::new(store, branch).follow(after.map_or(from, |after| after.max(from)))?;
     let to = up_to.map_or(to, |up_to| up_to.min(to));
-    Ok(Box::new(Changes { follower: follower.up_to(to), to, table: of.table, at: None, unreadable: VecDeque::new() }))
+    Ok(Box::new(Changes { reader: reader.up_to(to), to, table: of.table, at: None, unreadable: VecDeque::new() }))
 }
 
 struct Changes {
-    follower: Follower,
+    reader: StreamReader,
     to: Version,
     table: Option<String>,
     /// The version, the time and the remaining rows of the current transaction.
@@ -83,7 +83,7 @@ impl Iterator for Changes {
                     None => self.at = None,
                 }
             }
-            match self.follower.next_in_pieces()? {
+            match self.reader.next_in_pieces()? {
                 Ok((entry, _)) if entry.version > self.to => return None,
                 Ok((entry, pieces)) => {
                     let tables = entry.unreadable.iter().filter(|unreadable| is_asked(&self.table, unreadable));
@@ -92,7 +92,7 @@ impl Iterator for Changes {
                         continue;
                     }
                     let Entry { version, time_ms, .. } = entry;
-                    match self.follower.stream().schema(version) {
+                    match self.reader.stream().schema(version) {
                         Ok(schema) => {
                             self.at = Some((version, time_ms, pieces.rows(version, schema, self.table.clone())))
                         }

@@ -3,22 +3,17 @@
 //! SQLite can commit a state that it cannot read itself, such as an invalid schema. Such an entry
 //! has the changes of the readable tables, and names the others. See `gaps`.
 
-use std::sync::Arc;
+use std::time::Duration;
 
-use maniac_base::{BranchId, Version};
-use maniac_diff::{DiffError, Extent, Tracker, resolve_filtered, resolve_references};
-use maniac_sqlite_format::Table;
-use maniac_store::{Entry, EntryKind, Snapshot, Store, StoreError};
+use maniac_base::Version;
+use maniac_diff::{DiffError, Tracker, resolve_filtered, resolve_references};
+use maniac_store::{Entry, EntryKind, Snapshot, StoreError};
 
-use crate::HistoryError;
-use crate::compare::{compare, list_rows};
+use crate::compare::{EntryFilter, derive_changesets, list_rows, spanning_entry};
 use crate::counts::{Counts, count_rows, derive_counts, exact_counts};
 use crate::gaps::{GapReader, Gaps};
 use crate::pieces::Pieces;
-
-/// Decides whether to derive a table's rows, given the version, the table at that version, and the
-/// estimated size of its changes.
-pub type TableFilter<'f> = &'f mut dyn FnMut(Version, &Table, Extent) -> bool;
+use crate::{HistoryError, Stream, TableRows};
 
 /// Derives what a reader needs of a transaction from the snapshots before and after it.
 type Derive<'f, T> = &'f mut dyn FnMut(&mut Entry, [&Snapshot; 2]) -> Result<T, DiffError>;
@@ -29,39 +24,53 @@ type Derived<T> = Result<(Entry, Option<T>), HistoryError>;
 /// Tables with more changed bytes are skipped when a stream checks the entry before its start.
 const MAX_CHECKED_BYTES: u64 = 16 << 20;
 
-/// Returns the entries of a branch after a version. Every transaction has its changesets, or names
-/// the tables that are unreadable.
-///
-/// # Errors
-/// `Store` if the branch does not exist or its log cannot be read.
-pub fn entries(store: &Arc<Store>, branch: BranchId, after: Version) -> Result<Entries, HistoryError> {
-    let stored = store.entries(branch, after)?;
-    Ok(Entries {
-        store: store.clone(),
-        branch,
-        stored,
-        after,
-        started: false,
-        skips_pruned: false,
-        gaps: Gaps::default(),
-    })
+impl Stream {
+    /// Returns a reader of the transactions after a version of the branch or of its ancestors.
+    ///
+    /// # Errors
+    /// `Store` if the branch does not exist or its log cannot be read.
+    pub fn follow(&self, after: Version) -> Result<StreamReader, HistoryError> {
+        let reader = self.entries(after)?;
+        Ok(StreamReader { stored: reader.stored.transactions(), ..reader })
+    }
+
+    /// Like [`Stream::follow`], but tolerates pruned history. If `after` itself is still readable,
+    /// for example because it has a tag, one transaction with the difference to the head replaces
+    /// the pruned ones.
+    ///
+    /// # Errors
+    /// See [`Stream::follow`].
+    pub fn catch_up(&self, after: Version) -> Result<StreamReader, HistoryError> {
+        Ok(StreamReader { skips_pruned: true, ..self.follow(after)? })
+    }
+
+    /// Like [`Stream::follow`], but includes the entries that are not transactions.
+    pub(crate) fn entries(&self, after: Version) -> Result<StreamReader, HistoryError> {
+        let (stream, stored, gaps) = (self.clone(), self.store.entries(self.branch, after)?, Gaps::default());
+        Ok(StreamReader { stream, stored, position: after, started: false, skips_pruned: false, failed: false, gaps })
+    }
 }
 
-/// The iterator that [`entries`] returns.
-pub struct Entries {
-    store: Arc<Store>,
-    branch: BranchId,
+/// Iterates over the transactions of a branch in commit order. Each has its changesets, or names
+/// the tables that are unreadable.
+///
+/// It ends at the head as of its creation or its last [`poll`](StreamReader::poll). After an error,
+/// the next call retries the same transaction.
+pub struct StreamReader {
+    stream: Stream,
     stored: maniac_store::Entries,
     /// The version of the last entry returned.
-    after: Version,
+    position: Version,
     /// True once `gaps` reflects the tables that were unreadable at the start.
     started: bool,
     /// True if pruned entries are replaced by the difference to the head.
     skips_pruned: bool,
+    /// True after an error: `stored` must then be reopened at `position`.
+    failed: bool,
     gaps: Gaps,
 }
 
-impl Iterator for Entries {
+impl Iterator for StreamReader {
     type Item = Result<Entry, HistoryError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -69,9 +78,51 @@ impl Iterator for Entries {
     }
 }
 
-impl Entries {
+impl StreamReader {
+    /// Returns the version up to which all transactions have been returned. A consumer stores it in
+    /// order to resume after a restart.
+    pub fn last_version(&self) -> Version {
+        self.position
+    }
+
+    /// Returns the stream that is being followed.
+    pub fn stream(&self) -> &Stream {
+        &self.stream
+    }
+
+    /// Returns the next transaction with its rows, refreshing if necessary, or `None` if there is
+    /// none.
+    ///
+    /// # Errors
+    /// Fails if the transaction has been pruned or cannot be read. The position stays unchanged.
+    pub fn poll(&mut self) -> Result<Option<(Entry, TableRows)>, HistoryError> {
+        let before = self.position;
+        let mut next = self.next();
+        if next.is_none() {
+            self.refresh()?;
+            next = self.next();
+        }
+        let Some(entry) = next.transpose()? else { return Ok(None) };
+        let rows = self.stream.rows(entry.version, entry.changeset.clone(), None);
+        let rows = rows.inspect_err(|_| (self.position, self.failed) = (before, true))?;
+        Ok(Some((entry, rows)))
+    }
+
+    /// Waits until the branch has a transaction after the position. Returns false on timeout.
+    ///
+    /// # Errors
+    /// `Store` if the store can no longer be read.
+    pub fn wait(&self, timeout: Option<Duration>) -> Result<bool, HistoryError> {
+        let Stream { store, branch, .. } = &self.stream;
+        let has_more = || store.branch_head(*branch).map_or(true, |head| head > self.position);
+        Ok(store.wait_until(timeout, has_more)?)
+    }
+
     /// Returns the next entry. If its changesets must be derived, `wanted` selects the tables.
-    pub fn next_wanted(&mut self, wanted: TableFilter<'_>) -> Option<Result<Entry, HistoryError>> {
+    ///
+    /// # Errors
+    /// See [`StreamReader::poll`].
+    pub fn next_wanted(&mut self, wanted: EntryFilter<'_>) -> Option<Result<Entry, HistoryError>> {
         let next =
             self.next_derived(&mut check_tables, &mut |entry, snapshots| derive_changesets(entry, snapshots, wanted))?;
         Some(next.map(|(entry, _)| entry))
@@ -98,9 +149,14 @@ impl Entries {
 
     /// `check` reads the entry before the start, and `derive` the next one.
     fn next_derived<T>(&mut self, check: Derive<'_, ()>, derive: Derive<'_, T>) -> Option<Derived<T>> {
+        if self.failed
+            && let Err(error) = self.refresh()
+        {
+            return Some(Err(error));
+        }
         let result = match self.stored.next()? {
             Err(StoreError::HistoryPruned { .. })
-                if self.skips_pruned && self.store.snapshot(self.branch, self.after).is_ok() =>
+                if self.skips_pruned && self.stream.snapshot(self.position).is_ok() =>
             {
                 self.skip_to_head().and_then(|entry| self.derive_changes(entry, derive))
             }
@@ -108,67 +164,42 @@ impl Entries {
                 .map_err(HistoryError::from)
                 .and_then(|entry| self.start(check).and_then(|()| self.derive_changes(entry, derive))),
         };
+        self.failed = result.is_err();
         if let Ok((entry, _)) = &result {
-            self.after = entry.version;
+            self.position = entry.version;
+            self.stream.extend_cached_schema(entry);
         }
         Some(result)
     }
 
-    /// Replaces pruned entries by one entry with the difference to the head. This requires that the
-    /// version before them is still readable, for example because it has a tag.
-    pub fn skipping_pruned(self) -> Entries {
-        Entries { skips_pruned: true, ..self }
-    }
-
-    /// Skips the check for tables that the previous entry left unreadable, which can cost as much
-    /// as deriving that entry's changesets.
-    pub(crate) fn assume_readable(self) -> Entries {
-        Entries { started: true, ..self }
+    /// Skips the search for tables that the previous entry left unreadable, which would compare the
+    /// pages of a large transaction again. The caller has read the tables that it needs there.
+    pub fn assume_readable(self) -> StreamReader {
+        StreamReader { started: true, ..self }
     }
 
     fn skip_to_head(&mut self) -> Result<Entry, HistoryError> {
-        let head = self.store.refs().branch_by_id(self.branch)?.head;
-        let (before, after) = (self.store.snapshot(self.branch, self.after)?, self.store.snapshot(self.branch, head)?);
-        tracing::info!(from = self.after.0, to = head.0, "history was pruned; catching up by comparing snapshots");
+        let Stream { store, branch, .. } = &self.stream;
+        let head = store.refs().branch_by_id(*branch)?.head;
+        let (before, after) = (self.stream.snapshot(self.position)?, self.stream.snapshot(head)?);
+        tracing::info!(from = self.position.0, to = head.0, "history was pruned; catching up by comparing snapshots");
         self.stored = self.stored.restart_after(head)?;
         self.started = true;
-        Ok(Entry {
-            version: head,
-            branch: self.branch,
-            base: self.after,
-            time_ms: crate::commit_time(&self.store, self.branch, head)?.unwrap_or(self.store.last_time_ms()),
-            kind: EntryKind::Transaction,
-            is_resync: false,
-            fast_forward: false,
-            bytes: 0,
-            pages: before.differing_pages(&after)?,
-            schema: Vec::new(),
-            changeset: Vec::new(),
-            derived: true,
-            references: None,
-            left_out: Vec::new(),
-            since: self.after,
-            reaches: self.after,
-            unreadable: Vec::new(),
-        })
+        let time_ms = crate::commit_time(store, *branch, head)?.unwrap_or(store.last_time_ms());
+        Ok(spanning_entry(*branch, [self.position, head], time_ms, before.differing_pages(&after)?))
     }
 
-    /// Restricts the iterator to transactions.
-    pub fn transactions(self) -> Entries {
-        Entries { stored: self.stored.transactions(), ..self }
+    /// Ends the iteration at `version`, inclusive, until the next refresh or error.
+    pub(crate) fn up_to(self, version: Version) -> StreamReader {
+        StreamReader { stored: self.stored.up_to(version), ..self }
     }
 
-    /// Restricts the iterator to versions up to and including `version`.
-    pub fn up_to(self, version: Version) -> Entries {
-        Entries { stored: self.stored.up_to(version), ..self }
-    }
-
-    /// Extends the iterator to the entries that have been committed since it was created.
-    ///
-    /// # Errors
-    /// `Store` if the branch no longer exists or its log cannot be read.
-    pub fn refresh(&mut self) -> Result<(), HistoryError> {
-        self.stored = self.stored.restart_after(self.after)?;
+    /// Makes newly committed entries available, after the end of the iteration or an error.
+    fn refresh(&mut self) -> Result<(), HistoryError> {
+        self.stored = self.stored.restart_after(self.position)?;
+        if self.failed {
+            (self.failed, self.started, self.gaps) = (false, false, Gaps::default());
+        }
         Ok(())
     }
 
@@ -178,7 +209,7 @@ impl Entries {
         if self.started {
             return Ok(());
         }
-        if let Some(last) = self.after.0.checked_sub(1) {
+        if let Some(last) = self.position.0.checked_sub(1) {
             match self.check_previous(Version(last), check) {
                 // The stream begins with the oldest version that is kept.
                 Err(HistoryError::Store(StoreError::HistoryPruned { .. })) => (),
@@ -190,7 +221,8 @@ impl Entries {
     }
 
     fn check_previous(&mut self, before: Version, check: Derive<'_, ()>) -> Result<(), HistoryError> {
-        let last = self.store.entries(self.branch, before)?.local().up_to(self.after).next().transpose()?;
+        let entries = self.stream.store.entries(self.stream.branch, before)?;
+        let last = entries.local().up_to(self.position).next().transpose()?;
         last.map_or(Ok(()), |last| self.derive_changes(last, check).map(drop))
     }
 
@@ -198,36 +230,23 @@ impl Entries {
     /// a table was unreadable before the entry.
     fn derive_changes<T>(&mut self, mut entry: Entry, derive: Derive<'_, T>) -> Derived<T> {
         if entry.fast_forward {
-            entry.pages = entry.differing_pages(&self.store, self.branch)?;
+            entry.pages = entry.differing_pages(&self.stream.store, self.stream.branch)?;
         }
         if entry.kind != EntryKind::Transaction || !entry.derived && self.gaps.is_empty() {
             return Ok((entry, None));
         }
         entry.derived = false;
         if self.gaps.is_empty() {
-            let snapshot = |at| self.store.snapshot(self.branch, at);
-            let (before, after) = (snapshot(entry.base)?, snapshot(entry.version)?);
+            let (before, after) = (self.stream.snapshot(entry.base)?, self.stream.snapshot(entry.version)?);
             match derive(&mut entry, [&before, &after]) {
                 Ok(derived) => return Ok((Entry { references: None, ..entry }, Some(derived))),
                 Err(error) if error.is_invalid_content() => {}
                 Err(source) => return Err(HistoryError::Diff { version: entry.version, source }),
             }
         }
-        GapReader { store: &self.store, branch: self.branch, gaps: &mut self.gaps }.derive_changes(&mut entry)?;
+        GapReader { stream: &self.stream, gaps: &mut self.gaps }.derive_changes(&mut entry)?;
         Ok((Entry { references: None, ..entry }, None))
     }
-}
-
-fn derive_changesets(
-    entry: &mut Entry,
-    [before, after]: [&Snapshot; 2],
-    wanted: TableFilter<'_>,
-) -> Result<(), DiffError> {
-    let compared = compare(before, after, &entry.pages, entry.references.as_deref(), &mut |table, extent| {
-        wanted(entry.version, table, extent)
-    })?;
-    (entry.schema, entry.changeset, entry.left_out) = (compared.schema, compared.changeset, compared.left_out);
-    Ok(())
 }
 
 fn derive_pieces(entry: &mut Entry, snapshots @ [before, after]: [&Snapshot; 2]) -> Result<Pieces, DiffError> {
