@@ -88,12 +88,12 @@ pub fn open_read_replica(location: &Location, key: &KeyChoice, with_history: boo
     if !store.is_replica() {
         store.log().replica().save_state(&ReplicaState { joins: true, ..ReplicaState::default() })?;
     }
-    let follower: &dyn Any = store.cluster_or_init(|| {
+    let replica: &dyn Any = store.cluster_or_init(|| {
         drop(runtime.handle().spawn(replicate(Arc::downgrade(&store), nodes.clone(), with_history)));
         drop(runtime.handle().spawn(monitor(Arc::downgrade(&store), nodes.clone())));
         Box::new(ReadReplica { runtime, nodes })
     });
-    if let Some(ReadReplica { nodes, .. }) = follower.downcast_ref() {
+    if let Some(ReadReplica { nodes, .. }) = replica.downcast_ref() {
         // The replica may already be open with addresses that no longer work, so add the new ones.
         let mut known = nodes.endpoints.lock();
         known.retain(|(address, _)| !location.addresses.contains(address));

@@ -37,7 +37,7 @@ pub fn remember(bucket: &Arc<Bucket>) {
 /// The contents of `ORIGIN`.
 pub struct Origin {
     pub bucket: Arc<Bucket>,
-    /// True for a read replica, which only its follower thread may modify.
+    /// True for a read replica, which only its `ReplicaUpdater` may modify.
     pub follows: bool,
 }
 

@@ -260,7 +260,7 @@ mod tests {
         let bucket = Bucket::open("memory:///archives", "").unwrap();
         let mut state =
             BucketState { root: Root::first(1, 2, Vec::new()), index: Index::default(), seen: ObjectVersion::ABSENT };
-        let mut follower = None;
+        let mut replica = None;
         for n in 1..=50_u64 {
             let (segment, time_ms) = (Version(n * 1000), n as i64);
             let piece = |at: u64| LogPiece { segment, start: at, end: at + 1, last: Version(segment.0 + at), time_ms };
@@ -283,10 +283,10 @@ mod tests {
             let (requests, sent) = bucket.totals();
             publish(&bucket, &mut state);
             assert!(bucket.totals().1 - sent < 350_000, "{n}: {} bytes", bucket.totals().1 - sent);
-            follower = BucketState::read_since(&bucket, follower.as_ref(), &|| true).unwrap();
+            replica = BucketState::read_since(&bucket, replica.as_ref(), &|| true).unwrap();
             assert!(bucket.totals().0 - requests <= 6, "root, index and an archive, written and read");
             let reread = BucketState::read(&bucket, &|| true).unwrap();
-            assert!([&follower, &reread].iter().all(|read| read.as_ref().unwrap().index == state.index), "{n}");
+            assert!([&replica, &reread].iter().all(|read| read.as_ref().unwrap().index == state.index), "{n}");
         }
         assert_eq!((state.index.pieces.len(), state.index.archives.len()), (30_000, 5));
         assert_eq!(state.index.garbage.iter().filter(|(_, name)| name.starts_with("archive/")).count(), 4);

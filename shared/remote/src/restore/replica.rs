@@ -76,19 +76,19 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     }
     let bucket = Arc::new(bucket.map_or_else(open, Ok)?);
     let given = key.find().map_err(|reason| StoreError::BadKey { path: url.into(), reason })?;
-    let mut follower = Follower { bucket, path: path.clone(), key: given, lock: None, store: None, state: None };
+    let mut updater = ReplicaUpdater { bucket, path: path.clone(), key: given, lock: None, store: None, state: None };
     // If the bucket is unreachable or is being uploaded again, readers get the cached version.
     let ignore_unavailable = |error: RemoteError| match error {
         RemoteError::Empty { .. } => Ok(true),
         error if error.kind() == Kind::Unavailable => Ok(true),
         error => Err(error),
     };
-    if !Store::is_at(&path) || !follower.poll(&|| true).or_else(ignore_unavailable)? {
+    if !Store::is_at(&path) || !updater.poll(&|| true).or_else(ignore_unavailable)? {
         // There is no replica yet, or the bucket has a new generation of files.
-        (follower.lock, follower.store) = (None, None);
+        (updater.lock, updater.store) = (None, None);
         files::remove_directory(disk, &path)?;
         let started_ms = disk.now_ms();
-        restore_from(&follower.bucket, &path, None, FetchMode::OnDemand, true, &|_, _| true)?;
+        restore_from(&updater.bucket, &path, None, FetchMode::OnDemand, true, &|_, _| true)?;
         record_current(disk, &path, started_ms);
         record_failure(disk, &path, None);
     }
@@ -97,7 +97,7 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     FOLLOWED.lock().insert(location.to_owned(), Arc::downgrade(&store));
     let reader = Arc::downgrade(&store);
     let run = move || {
-        if let Err(panic) = threads::catch(|| follower.run(&reader)) {
+        if let Err(panic) = threads::catch(|| updater.run(&reader)) {
             record_failure(&*host_disk(), &path, Some(&RemoteError::Refused { reason: panic }));
         }
     };
@@ -133,7 +133,8 @@ pub fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, RemoteE
     Ok(cache.join(format!("{:016x}-{user}.maniac", checksum(bucket.address().as_bytes()))))
 }
 
-struct Follower {
+/// Polls a bucket, and applies its changes to the replica.
+struct ReplicaUpdater {
     bucket: Arc<Bucket>,
     path: PathBuf,
     key: Option<GivenKey>,
@@ -143,7 +144,7 @@ struct Follower {
     state: Option<BucketState>,
 }
 
-impl Follower {
+impl ReplicaUpdater {
     fn run(mut self, reader: &Weak<Store>) {
         let is_read = || reader.upgrade().is_some_and(|store| store.is_in_place());
         let mut passed = Duration::ZERO;
@@ -298,7 +299,7 @@ impl Follower {
         &self,
         store: &Store,
         piece: LogPiece,
-        source: &Source<'_>,
+        source: &PieceBytes<'_>,
         from: u64,
         path: &Path,
         should_continue: ShouldContinue<'_>,
@@ -307,15 +308,15 @@ impl Follower {
         let (start, end) = (from - piece.start, piece.end - piece.start);
         let file = disk.open(path, Open::Write).map_err(io(path, "open"))?;
         let object = match source {
-            Source::Root(bytes) => {
+            PieceBytes::Root(bytes) => {
                 return file.write_all_at(&bytes[start as usize..], from).map_err(io(path, "write"));
             }
-            Source::Object(stored) if stored.compressed_bytes.is_some() => {
+            PieceBytes::Object(stored) if stored.compressed_bytes.is_some() => {
                 let mut write = |bytes: &[u8], at| file.write_all_at(bytes, at).map_err(LogError::io(path, "write"));
                 let segment = self.download_compressed(store, stored, should_continue)?;
                 return Ok(segment.decompress(from..piece.end, &mut write).map_err(StoreError::from)?);
             }
-            Source::Object(stored) => ObjectFile::piece(stored, path.to_owned()),
+            PieceBytes::Object(stored) => ObjectFile::piece(stored, path.to_owned()),
         };
         let parts = object.parts(start..end, file.into());
         fetch(&self.bucket, "following the bucket", parts, &Arc::default(), should_continue)
@@ -353,14 +354,14 @@ impl Follower {
 }
 
 /// The location of a piece's bytes.
-enum Source<'a> {
+enum PieceBytes<'a> {
     Object(&'a StoredPiece),
     /// The piece is inlined in the root.
     Root(&'a [u8]),
 }
 
 /// Returns the bucket's log pieces in order, with their locations.
-fn sources(state: &BucketState) -> impl Iterator<Item = (LogPiece, Source<'_>)> {
-    let tail = state.root.tail.as_ref().map(|(piece, bytes)| (*piece, Source::Root(bytes)));
-    state.pieces().map(|stored| (stored.piece, Source::Object(stored))).chain(tail)
+fn sources(state: &BucketState) -> impl Iterator<Item = (LogPiece, PieceBytes<'_>)> {
+    let tail = state.root.tail.as_ref().map(|(piece, bytes)| (*piece, PieceBytes::Root(bytes)));
+    state.pieces().map(|stored| (stored.piece, PieceBytes::Object(stored))).chain(tail)
 }
