@@ -76,7 +76,7 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
         let key = key.map_err(|reason| StoreError::BadKey { path: log.path().to_owned(), reason })?.flatten();
         download_span(&bucket, &state, path, end, key.as_ref(), &|_, _| should_continue())?;
         let span = Log::open(restored_disk(bucket.clone(), false), path.to_owned(), key.as_ref());
-        Ok(receive(Archived::Span(Arc::new(span.map_err(StoreError::from)?)))?)
+        Ok(receive(Archived::Span(Arc::new(span?)))?)
     })
 }
 

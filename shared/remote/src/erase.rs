@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_store::{ErasurePlan, LogPosition, Store, StoreError, UploadProgress};
+use maniac_store::{ErasurePlan, LogPosition, Store, UploadProgress};
 
 use crate::archive::{scratch_beside, scratch_in};
 use crate::cache::fetch_rest;
@@ -60,8 +60,8 @@ fn erase_both(
 ) -> Result<ErasurePlan, RemoteError> {
     let (bucket, uploads) = (uploader.bucket().clone(), store.upload_state());
     // If this process is killed, uploads continue after the segment that the erasure splits.
-    let end = store.log().end_segment(0).map_err(StoreError::from)?;
-    store.log().publish_up_to(end.version, store.truncations()).map_err(StoreError::from)?;
+    let end = store.log().end_segment(0)?;
+    store.log().publish_up_to(end.version, store.truncations())?;
     uploader.flush(store, Version(0), should_continue)?;
     // Objects that appear later may belong to another writer.
     let objects = bucket.list(should_continue)?;

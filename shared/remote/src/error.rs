@@ -20,9 +20,9 @@ pub enum RemoteError {
     /// An option or an argument is invalid.
     #[error("options of {url}: {reason}")]
     BadOptions { url: String, reason: String },
-    /// The server rejected a request, or did not answer.
+    /// The server rejected a request, or did not answer. `object` is set if a download has failed.
     #[error("{url}: {action} failed: {reason}")]
-    Storage { url: String, action: String, reason: String, kind: Kind },
+    Storage { url: String, action: String, reason: String, kind: Kind, object: Option<String> },
     /// The bucket has no root under the prefix.
     #[error("{url} has no store: check the bucket and the prefix")]
     Empty { url: String },
@@ -85,11 +85,15 @@ pub enum RemoteError {
 }
 
 impl RemoteError {
+    pub(crate) fn storage(url: &str, action: &str, kind: Kind, reason: impl ToString) -> RemoteError {
+        RemoteError::Storage { url: url.into(), action: action.into(), reason: reason.to_string(), kind, object: None }
+    }
+
     /// Returns true if the error reports the named object as missing or corrupt.
     pub(crate) fn is_loss_of(&self, name: &str) -> bool {
         match self {
             RemoteError::Corrupt { object, .. } => object == name,
-            RemoteError::Storage { action, kind: Kind::NotFound | Kind::Corrupt, .. } => action.ends_with(name),
+            RemoteError::Storage { object: Some(object), kind: Kind::NotFound | Kind::Corrupt, .. } => object == name,
             _ => false,
         }
     }

@@ -15,7 +15,7 @@ use maniac_store::{OpenOptions, StoreError};
 use super::evict::cache_limit_bytes;
 use super::origin::{self, Origin};
 use super::pack::{data_path, is_pack, table_path};
-use super::reader::{IS_INTERRUPTED, PartialFile, Reader};
+use super::reader::{Backing, IS_INTERRUPTED, PartialFile, Reader};
 use crate::client::bucket::Bucket;
 use crate::error::RemoteError;
 use crate::files::{host_disk, ignore_missing};
@@ -35,12 +35,7 @@ pub fn set_interrupt_check(is_interrupted: fn() -> bool) {
 /// Returns the disk through which a store that was restored from `bucket` is read. A store that
 /// `follows` the bucket is read-only, and its cached blocks may be evicted.
 pub fn restored_disk(bucket: Arc<Bucket>, follows: bool) -> Arc<dyn Disk> {
-    Arc::new(PartialDisk {
-        bucket,
-        writable: !follows,
-        max_bytes: follows.then(cache_limit_bytes),
-        stopped: Arc::default(),
-    })
+    Arc::new(PartialDisk { backing: Backing::new(bucket, follows.then(cache_limit_bytes)), writable: !follows })
 }
 
 fn disk_of(disk: Arc<dyn Disk>, store: &Path) -> Result<Arc<dyn Disk>, StoreError> {
@@ -55,27 +50,20 @@ fn disk_of(disk: Arc<dyn Disk>, store: &Path) -> Result<Arc<dyn Disk>, StoreErro
 
 /// Returns the writable disk for the thread that updates a read replica.
 pub fn disk_to_follow(bucket: &Arc<Bucket>) -> Arc<dyn Disk> {
-    Arc::new(PartialDisk {
-        bucket: bucket.clone(),
-        writable: true,
-        max_bytes: Some(cache_limit_bytes()),
-        stopped: Arc::default(),
-    })
+    Arc::new(PartialDisk { backing: Backing::new(bucket.clone(), Some(cache_limit_bytes())), writable: true })
 }
 
 /// Returns the disk for a rebase. It never evicts blocks, and cancels downloads once `stopped` is
 /// set.
 pub fn disk_to_rebase(bucket: &Arc<Bucket>, stopped: &Arc<AtomicBool>) -> Arc<dyn Disk> {
-    Arc::new(PartialDisk { bucket: bucket.clone(), writable: true, max_bytes: None, stopped: stopped.clone() })
+    let backing = Backing { bucket: bucket.clone(), max_bytes: None, stopped: stopped.clone() };
+    Arc::new(PartialDisk { backing, writable: true })
 }
 
 struct PartialDisk {
-    bucket: Arc<Bucket>,
+    backing: Backing,
     /// If false, the store opens read-only.
     writable: bool,
-    /// The cache limit for all packs of the store. `None` disables eviction.
-    max_bytes: Option<u64>,
-    stopped: Arc<AtomicBool>,
 }
 
 /// Retries an operation on a pack's sparse file if the complete pack was not found.
@@ -93,13 +81,13 @@ fn remove_part(disk: &dyn Disk, pack: &Path) -> io::Result<()> {
 
 impl PartialDisk {
     fn local(&self) -> &dyn Disk {
-        self.bucket.disk()
+        self.backing.bucket.disk()
     }
 }
 
 impl Disk for PartialDisk {
     fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn File>> {
-        let partly = |_: &Path| match Reader::open(path, self.bucket.clone(), self.max_bytes, self.stopped.clone()) {
+        let partly = |_: &Path| match Reader::open(path, self.backing.clone()) {
             // The download has completed in the meantime.
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.local().open(path, how),
             reader => Ok(Box::new(PartialFile(Arc::new(reader?))) as _),

@@ -78,16 +78,15 @@ pub fn download(
         let file: Arc<dyn File> = disk.open(path, Open::Create).map_err(io(path, "create"))?.into();
         parts.extend(of_file.iter().flat_map(|expected| expected.parts(0..expected.length, file.clone())));
     }
-    if !fetches_all {
-        parts.extend(cache::missing_ends(packs)?);
+    for pack in packs.iter().filter(|_| !fetches_all) {
+        for blocks in pack.ends() {
+            parts.extend(cache::missing_parts(pack, blocks)?);
+        }
     }
     cache::complete(bucket, "the restore", parts, if fetches_all { packs } else { &[] }, progress)?;
     match missing.iter().find(|expected| !expected.is_downloaded(disk)) {
         None => Ok(()),
-        Some(expected) => {
-            let (url, object) = (bucket.url().to_owned(), expected.object.clone());
-            Err(RemoteError::Corrupt { url, object, reason: "it does not match its checksum".into() })
-        }
+        Some(expected) => Err(bucket.corrupt(&expected.object, "it does not match its checksum")),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Completes the download of a partial store.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -24,37 +25,9 @@ const FETCHING: &str = "fetching the rest of the store";
 /// Receives the bytes downloaded so far and the total. Returning false cancels the download.
 pub type Progress<'a> = &'a dyn Fn(u64, u64) -> bool;
 
-/// Returns the requests for all missing blocks of the packs.
-pub fn missing_parts(packs: &[Arc<PartialPack>]) -> Result<Vec<Part>, RemoteError> {
-    let mut parts = Vec::new();
-    for pack in packs {
-        let missing = pack.missing(0..pack.blocks()).map_err(io(pack.path(), "read"))?;
-        parts.extend(pack.parts(&missing, REQUEST_BLOCKS));
-    }
-    Ok(parts)
-}
-
-/// Returns the requests for the missing blocks that are needed to open the packs.
-pub fn missing_ends(packs: &[Arc<PartialPack>]) -> Result<Vec<Part>, RemoteError> {
-    let mut parts = Vec::new();
-    for pack in packs {
-        for blocks in pack.ends() {
-            let missing = pack.missing(blocks).map_err(io(pack.path(), "read"))?;
-            parts.extend(pack.parts(&missing, REQUEST_BLOCKS));
-        }
-    }
-    Ok(parts)
-}
-
-/// Verifies fully downloaded packs, and gives them their final names.
-pub fn finish(bucket: &Bucket, packs: &[Arc<PartialPack>]) -> Result<(), RemoteError> {
-    for pack in packs {
-        if !pack.finish(bucket.disk()).map_err(io(pack.path(), "complete"))? {
-            let (url, object) = (bucket.url().to_owned(), pack.object());
-            return Err(RemoteError::Corrupt { url, object, reason: "it does not match its checksum".into() });
-        }
-    }
-    Ok(())
+/// Returns the requests for those of a pack's `blocks` that are missing.
+pub fn missing_parts(pack: &Arc<PartialPack>, blocks: Range<u64>) -> Result<Vec<Part>, RemoteError> {
+    Ok(pack.parts(&pack.missing(blocks).map_err(io(pack.path(), "read"))?, REQUEST_BLOCKS))
 }
 
 /// Downloads `parts` and all missing blocks of `packs`, and finishes the packs. Returns the number of
@@ -72,14 +45,18 @@ pub fn complete(
         if bytes(&batch.0) >= BATCH_BYTES {
             batches.push(std::mem::take(&mut batch));
         }
-        batch.0.extend(missing_parts(std::slice::from_ref(pack))?);
+        batch.0.extend(missing_parts(pack, 0..pack.blocks())?);
         batch.1.push(pack.clone());
     }
     batches.push(batch);
     let (arrived, total) = (Arc::new(AtomicU64::new(0)), batches.iter().map(|(parts, _)| bytes(parts)).sum());
     for (parts, packs) in batches {
         fetch(bucket, what, parts, &arrived, &|| progress(arrived.load(Relaxed), total))?;
-        finish(bucket, &packs)?;
+        for pack in packs {
+            if !pack.finish(bucket.disk()).map_err(io(pack.path(), "complete"))? {
+                return Err(bucket.corrupt(&pack.object(), "it does not match its checksum"));
+            }
+        }
     }
     progress(total, total);
     Ok(total)

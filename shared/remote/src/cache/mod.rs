@@ -23,6 +23,6 @@ pub use background::fetch_in_background;
 pub use disk::{disk_to_follow, disk_to_rebase, open_options, restored_disk, set_interrupt_check};
 #[cfg(test)]
 pub use fill::fetch_missing;
-pub use fill::{Progress, complete, fetch_rest, missing_ends};
+pub use fill::{Progress, complete, fetch_rest, missing_parts};
 pub use pack::{PartialPack, data_path, table_path};
 pub use reader::is_interrupted;

@@ -35,31 +35,33 @@ pub fn is_interrupted() -> bool {
     IS_INTERRUPTED.get().is_some_and(|asked| asked())
 }
 
+/// The bucket that supplies the missing blocks of a store.
+#[derive(Clone)]
+pub struct Backing {
+    pub bucket: Arc<Bucket>,
+    /// The cache limit for all packs of the store. `None` disables eviction.
+    pub max_bytes: Option<u64>,
+    /// Set in order to cancel downloads.
+    pub stopped: Arc<AtomicBool>,
+}
+
+impl Backing {
+    pub fn new(bucket: Arc<Bucket>, max_bytes: Option<u64>) -> Backing {
+        Backing { bucket, max_bytes, stopped: Arc::default() }
+    }
+}
+
 pub struct Reader {
     pack: Arc<PartialPack>,
-    bucket: Arc<Bucket>,
-    /// The cache limit for all packs of the store. `None` disables eviction.
-    max_bytes: Option<u64>,
-    /// Set in order to cancel downloads.
-    stopped: Arc<AtomicBool>,
+    backing: Backing,
     /// Serializes downloads, so that two threads do not fetch the same block.
     fetching: Mutex<()>,
 }
 
 impl Reader {
-    pub fn open(
-        path: &Path,
-        bucket: Arc<Bucket>,
-        max_bytes: Option<u64>,
-        stopped: Arc<AtomicBool>,
-    ) -> io::Result<Reader> {
-        Ok(Reader {
-            pack: Arc::new(PartialPack::open(bucket.disk(), path)?),
-            bucket,
-            max_bytes,
-            stopped,
-            fetching: Mutex::default(),
-        })
+    pub fn open(path: &Path, backing: Backing) -> io::Result<Reader> {
+        let pack = Arc::new(PartialPack::open(backing.bucket.disk(), path)?);
+        Ok(Reader { pack, backing, fetching: Mutex::default() })
     }
 
     /// Downloads the missing blocks of a byte range.
@@ -68,13 +70,13 @@ impl Reader {
         if blocks.clone().all(|block| self.pack.is_verified(block)) {
             return Ok(());
         }
-        let start = Instant::now();
-        let is_interrupted = || self.stopped.load(Relaxed) || is_interrupted();
-        let is_silent = || start.elapsed() >= TIMEOUT && !self.bucket.has_received_within(TIMEOUT);
+        let (start, Backing { bucket, max_bytes, stopped }) = (Instant::now(), &self.backing);
+        let is_interrupted = || stopped.load(Relaxed) || is_interrupted();
+        let is_silent = || start.elapsed() >= TIMEOUT && !bucket.has_received_within(TIMEOUT);
         let should_continue = || !is_silent() && !is_interrupted();
         let failed = |error: RemoteError| match error.kind() {
             Kind::Interrupted if is_silent() => {
-                io::Error::other(format!("{} has not answered for {} seconds", self.bucket.url(), TIMEOUT.as_secs()))
+                io::Error::other(format!("{} has not answered for {} seconds", bucket.url(), TIMEOUT.as_secs()))
             }
             _ => io::Error::other(error),
         };
@@ -83,10 +85,10 @@ impl Reader {
         if missing.is_empty() {
             return Ok(());
         }
-        if let (Some(max_bytes), Some(chunks)) = (self.max_bytes, self.pack.path().parent())
+        if let (Some(max_bytes), Some(chunks)) = (*max_bytes, self.pack.path().parent())
             // The store may have been removed under a reader.
-            && self.bucket.disk().stat(chunks).is_ok()
-            && evict_if_full(self.bucket.disk(), chunks, max_bytes)?
+            && bucket.disk().stat(chunks).is_ok()
+            && evict_if_full(bucket.disk(), chunks, max_bytes)?
         {
             self.pack.clear_verified();
             missing = self.pack.missing(blocks)?;
@@ -98,7 +100,7 @@ impl Reader {
         }
         missing.sort_unstable();
         missing.dedup();
-        fetch(&self.bucket, READING, self.pack.parts(&missing, REQUEST_BLOCKS), &Arc::default(), &should_continue)
+        fetch(bucket, READING, self.pack.parts(&missing, REQUEST_BLOCKS), &Arc::default(), &should_continue)
             .map_err(failed)
     }
 
@@ -106,6 +108,7 @@ impl Reader {
     /// window of the same size is cached.
     fn prefetch_range(&self, block: u64) -> Range<u64> {
         let largest = self
+            .backing
             .max_bytes
             .map_or(MAX_BLOCKS, |max_bytes| (max_bytes / BLOCK / 8).next_power_of_two().clamp(MIN_BLOCKS, MAX_BLOCKS));
         let (mut size, end) = (MIN_BLOCKS, self.pack.blocks());
@@ -131,7 +134,7 @@ impl File for PartialFile {
         loop {
             self.0.ensure_present(offset.min(end)..end)?;
             self.0.pack.data().read_exact_at(buffer, offset)?;
-            if self.0.max_bytes.is_none() || self.0.pack.are_listed(blocks.clone()) {
+            if self.0.backing.max_bytes.is_none() || self.0.pack.are_listed(blocks.clone()) {
                 return Ok(());
             }
             // A block was evicted during the read.
@@ -176,7 +179,7 @@ impl File for PartialFile {
         let map = self.0.pack.data().map(length)?;
         let pack = &self.0.pack;
         let mut listed = Vec::new();
-        if self.0.max_bytes.is_some() {
+        if self.0.backing.max_bytes.is_some() {
             // The header and the chunk index are always verified, since their readers do not retry.
             let [first, last] = pack.ends();
             listed.resize(first.end as usize, false);
@@ -222,7 +225,7 @@ impl Map for PartialMap {
     }
 
     fn is_stable(&self) -> bool {
-        self.reader.max_bytes.is_none()
+        self.reader.backing.max_bytes.is_none()
     }
 
     fn release(&self) {

@@ -11,11 +11,10 @@ use maniac_base::checksum;
 use maniac_disk::File;
 use maniac_disk::os::Os;
 
-use super::fill::{finish, missing_parts};
+use super::fill::complete;
 use super::pack::{BLOCK, PartialPack, data_path, table_path};
-use super::reader::{IS_INTERRUPTED, PartialFile, Reader};
+use super::reader::{Backing, IS_INTERRUPTED, PartialFile, Reader};
 use crate::client::bucket::Bucket;
-use crate::client::fetch::fetch;
 use crate::format::{Encoding, StoredPack};
 
 const LENGTH: u64 = 40 * BLOCK + 777;
@@ -48,7 +47,7 @@ fn read_within(
     length: usize,
 ) -> io::Result<Vec<u8>> {
     // A new reader has no verified blocks, like one in another process.
-    let file = PartialFile(Arc::new(Reader::open(path, bucket.clone(), max_bytes, Arc::default())?));
+    let file = PartialFile(Arc::new(Reader::open(path, Backing::new(bucket.clone(), max_bytes))?));
     let mut copied = vec![0; length];
     file.read_exact_at(&mut copied, at)?;
     let map = file.map(LENGTH as usize)?;
@@ -78,9 +77,7 @@ fn refetches_corrupt_blocks() {
         }
     }
     let whole = Arc::new(PartialPack::open(&Os, &path).unwrap());
-    let packs = [whole];
-    fetch(&bucket, "the test", missing_parts(&packs).unwrap(), &Arc::default(), &|| true).unwrap();
-    finish(&bucket, &packs).unwrap();
+    complete(&bucket, "the test", Vec::new(), &[whole], &|_, _| true).unwrap();
     assert_eq!(fs::read(&path).unwrap(), content);
     assert!(!data_path(&path).exists() && !table_path(&path).exists());
 }

@@ -35,6 +35,7 @@ const PART: u64 = 8 << 20;
 /// Stays below S3's limit of 10,000 parts per object.
 const MAX_PARTS: u64 = 9_000;
 const CONCURRENT_COPIES: usize = 32;
+const READING: &str = "reading from object storage";
 const WRITING: &str = "writing to object storage";
 
 /// A connection between the local machine and one store's prefix in object storage. Object names
@@ -72,6 +73,9 @@ pub struct ObjectVersion(Option<UpdateVersion>);
 
 impl Bucket {
     /// Prepares a connection, without a request. `options` is a JSON object, or empty.
+    ///
+    /// # Errors
+    /// `BadUrl` or `BadOptions` if an argument is invalid.
     pub fn open(url: &str, options: &str) -> Result<Bucket, RemoteError> {
         Bucket::open_on(host_disk(), url, options)
     }
@@ -199,8 +203,7 @@ impl Bucket {
             _ if is_unsupported(error) => Kind::Input,
             _ => Kind::Unavailable,
         };
-        let action = format!("{action} {name}").trim_end().to_owned();
-        RemoteError::Storage { url: self.url.clone(), action, reason: reason(error), kind }
+        RemoteError::storage(&self.url, format!("{action} {name}").trim_end(), kind, reason(error))
     }
 
     /// Counts a request, and blocks until it completes or is cancelled.
@@ -212,12 +215,7 @@ impl Bucket {
     ) -> Result<T, RemoteError> {
         self.requests.fetch_add(1, Relaxed);
         let _operation = self.location.activity.start_operation();
-        let io = |error: std::io::Error| RemoteError::Storage {
-            url: self.url.clone(),
-            action: what.to_owned(),
-            reason: error.to_string(),
-            kind: Kind::Unavailable,
-        };
+        let io = |error| RemoteError::storage(&self.url, what, Kind::Unavailable, error);
         sync_await(future, should_continue).map_err(io)?.ok_or(RemoteError::Interrupted { what })
     }
 
@@ -259,7 +257,7 @@ impl Bucket {
             let version = UpdateVersion { e_tag: found.meta.e_tag.clone(), version: found.meta.version.clone() };
             Ok((found.bytes().await?, ObjectVersion(Some(version))))
         };
-        match self.wait("reading from object storage", read, should_continue)? {
+        match self.wait(READING, read, should_continue)? {
             Ok(found) => Ok(Some(found)),
             Err(error) if lacks_bucket(&error) => Err(self.failed("reading", name, &error)),
             Err(Error::NotFound { .. }) if seen.0.is_some() => Err(RemoteError::Empty { url: self.url().to_owned() }),
@@ -268,7 +266,7 @@ impl Bucket {
         }
     }
 
-    /// Reads a range of an object, which must exist.
+    /// Reads a range of an object, and fails with the kind `NotFound` if it does not exist.
     pub fn get_range(
         &self,
         name: &str,
@@ -276,11 +274,7 @@ impl Bucket {
         should_continue: ShouldContinue<'_>,
     ) -> Result<Bytes, RemoteError> {
         let (storage, path) = (self.storage(), self.path(name));
-        let read = self.wait(
-            "reading from object storage",
-            async move { storage.get_range(&path, range).await },
-            should_continue,
-        )?;
+        let read = self.wait(READING, async move { storage.get_range(&path, range).await }, should_continue)?;
         read.map_err(|error| self.failed("reading a range of", name, &error))
     }
 
@@ -311,8 +305,7 @@ impl Bucket {
         };
         let requests: Vec<_> = objects.into_iter().map(one).collect();
         let all = stream::iter(requests).buffered(2 * CONCURRENT_PARTS).try_collect();
-        self.wait("reading from object storage", all, should_continue)?
-            .map_err(|(name, error)| self.failed("reading", &name, &error))
+        self.wait(READING, all, should_continue)?.map_err(|(name, error)| self.failed("reading", &name, &error))
     }
 
     /// Writes an object unconditionally, which is idempotent for content-addressed names.
@@ -339,7 +332,7 @@ impl Bucket {
                 None => storage.head(&path).await.map(|meta| meta.size == length),
             }
         };
-        match self.wait("reading from object storage", is_whole, should_continue)? {
+        match self.wait(READING, is_whole, should_continue)? {
             Err(Error::NotFound { .. }) => Ok(false),
             is_whole => is_whole.map_err(|error| self.failed("reading", name, &error)),
         }
@@ -348,8 +341,7 @@ impl Bucket {
     /// Returns the server's time of an object's last write, in milliseconds since the Unix epoch.
     pub(crate) fn written_ms(&self, name: &str, should_continue: ShouldContinue<'_>) -> Result<i64, RemoteError> {
         let (storage, path) = (self.storage(), self.path(name));
-        let found =
-            self.wait("reading from object storage", async move { storage.head(&path).await }, should_continue)?;
+        let found = self.wait(READING, async move { storage.head(&path).await }, should_continue)?;
         Ok(found.map_err(|error| self.failed("reading", name, &error))?.last_modified.timestamp_millis())
     }
 

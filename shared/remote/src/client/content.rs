@@ -12,6 +12,14 @@ const MIN_SAVING: usize = 8;
 /// Reads bytes of a file from an offset on.
 pub type ReadAt<'a> = &'a dyn Fn(u64, &mut [u8]) -> Result<(), RemoteError>;
 
+/// Returns a [`ReadAt`] for bytes in memory.
+pub fn read_from(bytes: &[u8]) -> impl Fn(u64, &mut [u8]) -> Result<(), RemoteError> {
+    |at, out| {
+        out.copy_from_slice(&bytes[at as usize..][..out.len()]);
+        Ok(())
+    }
+}
+
 /// The bytes to upload as one object.
 #[derive(Clone, Copy)]
 pub struct Content<'a> {

@@ -61,20 +61,12 @@ pub fn fetch(
         let one = |(path, part): (Path, Part)| {
             let (storage, arrived) = (storage.clone(), arrived.clone());
             async move {
-                let Part { object, range, table, to } = part;
-                let download = Download {
-                    storage: &*storage,
-                    path,
-                    table: table.as_deref(),
-                    rest: range,
-                    to: &*to,
-                    arrived: &arrived,
-                };
-                let result = download.run().await;
-                if let (Err(_), Some(table)) = (&result, &table) {
+                let rest = part.range.clone();
+                let result = Download { storage: &*storage, path, rest, part: &part, arrived: &arrived }.run().await;
+                if let (Err(_), Some(table)) = (&result, &part.table) {
                     table.invalidate().await;
                 }
-                result.map_err(|(kind, reason)| (object, kind, reason))
+                result.map_err(|(kind, reason)| (part.object, kind, reason))
             }
         };
         stream::iter(named).map(one).buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await
@@ -84,6 +76,7 @@ pub fn fetch(
         action: format!("fetching {object}"),
         reason,
         kind,
+        object: Some(object),
     })
 }
 
@@ -91,10 +84,9 @@ pub fn fetch(
 struct Download<'a> {
     storage: &'a dyn ObjectStore,
     path: Path,
-    table: Option<&'a SeekTable>,
+    part: &'a Part,
     /// The range that has not been written to the target yet.
     rest: Range<u64>,
-    to: &'a dyn Target,
     arrived: &'a AtomicU64,
 }
 
@@ -123,7 +115,7 @@ impl Download<'_> {
                 Err(Failure::Remote(error)) if tried == MAX_ATTEMPTS || !is_refusal(&error) => {
                     // A range past the end gives a generic error, so check for a truncated object.
                     return Err(match tokio::time::timeout(HEAD_TIMEOUT, self.storage.head(&self.path)).await {
-                        Ok(Ok(meta)) if self.table.is_none() && meta.size < self.rest.end => {
+                        Ok(Ok(meta)) if self.part.table.is_none() && meta.size < self.rest.end => {
                             (Kind::Corrupt, SHORTER.into())
                         }
                         _ => (Kind::Unavailable, reason(&error)),
@@ -140,7 +132,7 @@ impl Download<'_> {
 
     /// Requests the remaining range once, and writes it as it arrives.
     async fn request(&mut self) -> Result<(), Failure> {
-        if let Some(table) = self.table {
+        if let Some(table) = &self.part.table {
             return self.request_frames(table).await;
         }
         let mut body = self.get(Some(self.rest.clone())).await?;
@@ -208,7 +200,7 @@ impl Download<'_> {
 
     /// Writes the next bytes of the range to the target.
     fn deliver(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.to.put(self.rest.start, bytes).map_err(Failure::Local)?;
+        self.part.to.put(self.rest.start, bytes).map_err(Failure::Local)?;
         self.arrived.fetch_add(bytes.len() as u64, Relaxed);
         self.rest.start += bytes.len() as u64;
         Ok(())

@@ -102,12 +102,7 @@ impl Folder<'_> {
 }
 
 fn failed(path: &Path, action: &str) -> impl FnOnce(std::io::Error) -> RemoteError {
-    move |error| RemoteError::Storage {
-        url: folder_url(path),
-        action: action.to_owned(),
-        reason: error.to_string(),
-        kind: Kind::Unavailable,
-    }
+    move |error| RemoteError::storage(&folder_url(path), action, Kind::Unavailable, error)
 }
 
 /// Creates a directory and its missing ancestors.

@@ -20,20 +20,8 @@ fn decode(bucket: &Bucket, name: &str, bytes: Option<&[u8]>) -> Result<(u128, In
 }
 
 impl Index {
-    /// Fetches an index and its archives, and returns it with its store id. Archives that the index
-    /// `before` has are not fetched again.
+    /// Fetches an index without its archives, and returns it with its store id.
     pub fn fetch(
-        bucket: &Bucket,
-        name: &str,
-        before: Option<&Index>,
-        should_continue: ShouldContinue<'_>,
-    ) -> Result<(u128, Index), RemoteError> {
-        let (store, mut index) = Index::fetch_without_archives(bucket, name, should_continue)?;
-        index.add_archives(bucket, before, should_continue)?;
-        Ok((store, index))
-    }
-
-    pub fn fetch_without_archives(
         bucket: &Bucket,
         name: &str,
         should_continue: ShouldContinue<'_>,
@@ -41,7 +29,8 @@ impl Index {
         decode(bucket, name, bucket.get(name, should_continue)?.as_ref().map(|(bytes, _)| &bytes[..]))
     }
 
-    /// Prepends the contents of the archives. On error, the index is unchanged.
+    /// Prepends the contents of the archives. Those that the index `before` has are not fetched
+    /// again. On error, the index is unchanged.
     pub fn add_archives(
         &mut self,
         bucket: &Bucket,

@@ -74,6 +74,9 @@ fn check_requests(
 }
 
 /// Returns true if the prefix has the continuous backup of a store.
+///
+/// # Errors
+/// `Storage` or `Interrupted` if the request fails.
 pub fn has_backup(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
     Ok(bucket.get(crate::format::ROOT_NAME, should_continue)?.is_some())
 }

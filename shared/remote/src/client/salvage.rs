@@ -7,10 +7,10 @@ use maniac_log::{HEADER, footer_of, is_same_segment, last_entry};
 use maniac_store::{LogPiece, LogPosition};
 
 use crate::client::bucket::{Bucket, ListedObject, ObjectVersion, ShouldContinue};
-use crate::client::state::BucketState;
+use crate::client::state::{BucketState, intact_root};
 use crate::error::RemoteError;
 use crate::format::seekable::decompress_object;
-use crate::format::{Encoding, Index, ROOT_NAME, Root, StoredPiece, index_name, is_index};
+use crate::format::{Encoding, Index, Root, StoredPiece, index_name, is_index};
 
 pub struct Salvaged {
     pub state: BucketState,
@@ -22,7 +22,7 @@ pub struct Salvaged {
 pub fn salvage(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Option<Salvaged>, RemoteError> {
     let mut objects = bucket.list(should_continue)?;
     objects.sort_unstable_by(|one, other| (other.written_ms, &other.name).cmp(&(one.written_ms, &one.name)));
-    let root = bucket.get(ROOT_NAME, should_continue)?.and_then(|(bytes, _)| Root::decode(&bytes).ok());
+    let root = intact_root(bucket, should_continue)?;
     let (store, index) = newest_index(bucket, &objects, root.as_ref(), should_continue)?;
     // After a key rotation the store was uploaded again, so an older index does not fit the root.
     let root = root.filter(|root| index.key.is_empty() || index.key == root.key);
@@ -63,7 +63,7 @@ fn newest_index(
 ) -> Result<(u128, Index), RemoteError> {
     let named = root.and_then(|root| root.index).map(index_name);
     for name in named.iter().chain(objects.iter().map(|object| &object.name).filter(|name| is_index(name))) {
-        match Index::fetch_without_archives(bucket, name, should_continue) {
+        match Index::fetch(bucket, name, should_continue) {
             Ok((store, index)) if root.is_none_or(|root| root.store == store) => {
                 return Ok((store, with_archives(bucket, index, should_continue)?));
             }

@@ -25,6 +25,11 @@ pub struct BucketState {
     pub seen: ObjectVersion,
 }
 
+/// Reads only the root. Returns `None` if it is missing or unreadable.
+pub fn intact_root(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Option<Root>, RemoteError> {
+    Ok(bucket.get(ROOT_NAME, should_continue)?.and_then(|(bytes, _)| Root::decode(&bytes).ok()))
+}
+
 impl BucketState {
     /// Reads the root and its index. Returns `None` if there is no root.
     pub fn read(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Option<BucketState>, RemoteError> {
@@ -47,14 +52,17 @@ impl BucketState {
             }
             let Some(named) = root.index else { return Ok(Some(BucketState { root, index: Index::default(), seen })) };
             let name = index_name(named);
-            match Index::fetch(bucket, &name, before.map(|before| &before.index), should_continue) {
+            let fetched = Index::fetch(bucket, &name, should_continue).and_then(|(store, mut index)| {
+                index.add_archives(bucket, before.map(|before| &before.index), should_continue)?;
+                Ok((store, index))
+            });
+            match fetched {
                 Ok((store, index)) if store == root.store => return Ok(Some(BucketState { root, index, seen })),
                 Ok(_) => return Err(bucket.corrupt(&name, "it belongs to another store")),
                 // Retry if the index was replaced and deleted after the root was read.
                 Err(RemoteError::Corrupt { .. })
-                    if bucket
-                        .get(ROOT_NAME, should_continue)?
-                        .and_then(|(bytes, _)| Root::decode(&bytes).ok()?.index)
+                    if intact_root(bucket, should_continue)?
+                        .and_then(|now| now.index)
                         .is_some_and(|now| now != named) => {}
                 Err(error) => return Err(error),
             }
@@ -229,13 +237,7 @@ impl BucketState {
         }
         self.index.checkpoints = kept;
         for pieces in [&mut self.index.pieces, &mut self.root.pieces] {
-            pieces.retain(|stored| {
-                let old = piece(stored);
-                if old {
-                    gone.push(stored.name());
-                }
-                !old
-            });
+            gone.extend(pieces.extract_if(.., |stored| piece(stored)).map(|stored| stored.name()));
         }
         gone.sort_unstable();
         gone.dedup();

@@ -1,11 +1,11 @@
 //! The lease, a JSON object that names the service which owns a prefix.
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 pub const LEASE_NAME: &str = "lease";
 
 /// The contents of the lease. The default is a lease that nobody holds.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRecord {
     /// A random text that identifies the holder's process.
     pub token: String,
@@ -23,25 +23,6 @@ pub struct LeaseRecord {
 
 impl LeaseRecord {
     pub fn encode(&self) -> Vec<u8> {
-        let LeaseRecord { token, holder, number, renewed_ms, timeout_ms, successor } = self;
-        let object = json!({
-            "token": token, "holder": holder, "number": number,
-            "renewed_ms": renewed_ms, "timeout_ms": timeout_ms, "successor": successor,
-        });
-        object.to_string().into_bytes()
-    }
-
-    /// Returns `None` if the object is malformed.
-    pub fn decode(bytes: &[u8]) -> Option<LeaseRecord> {
-        let object: Value = serde_json::from_slice(bytes).ok()?;
-        let text = |name: &str| object[name].as_str().map(str::to_owned);
-        Some(LeaseRecord {
-            token: text("token")?,
-            holder: text("holder")?,
-            number: object["number"].as_u64()?,
-            renewed_ms: object["renewed_ms"].as_i64()?,
-            timeout_ms: object["timeout_ms"].as_u64()?.try_into().ok()?,
-            successor: text("successor"),
-        })
+        serde_json::to_vec(self).expect("it has only strings and integers")
     }
 }

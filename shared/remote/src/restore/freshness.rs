@@ -55,12 +55,7 @@ impl Freshness {
             }
             let is_late = (waited >= TIMEOUT).then(|| format!("no poll has succeeded in {TIMEOUT:?}"));
             if let Some(reason) = replica_failure(replica).or(is_late) {
-                return Err(RemoteError::Storage {
-                    url: url.to_owned(),
-                    action: "refreshing the cache".into(),
-                    reason,
-                    kind: Kind::Unavailable,
-                });
+                return Err(RemoteError::storage(url, "refreshing the cache", Kind::Unavailable, reason));
             }
             disk.sleep(PAUSE);
             waited += PAUSE;

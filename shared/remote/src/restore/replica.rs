@@ -122,11 +122,10 @@ pub fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, RemoteE
     // An empty `cache_dir` has no absolute form, so it selects the default.
     let given = std::path::absolute(cache_dir).ok();
     let cache = given.or_else(maniac_disk::os::cache_directory).unwrap_or_else(|| std::env::temp_dir().join("maniac"));
-    files::create_directories(disk, &cache).map_err(|error| RemoteError::Storage {
-        url: bucket.url().to_owned(),
-        action: "creating the cache".into(),
-        reason: format!("{error}. Set MANIAC_CACHE_DIR to a writable directory"),
-        kind: if error.kind() == Kind::Full { Kind::Full } else { Kind::Unavailable },
+    files::create_directories(disk, &cache).map_err(|error| {
+        let kind = if error.kind() == Kind::Full { Kind::Full } else { Kind::Unavailable };
+        let reason = format!("{error}. Set MANIAC_CACHE_DIR to a writable directory");
+        RemoteError::storage(bucket.url(), "creating the cache", kind, reason)
     })?;
     // A replica is private, so users who share the directory each have their own.
     let user = maniac_disk::os::process_access().user;
@@ -314,7 +313,7 @@ impl ReplicaUpdater {
             PieceBytes::Object(stored) if stored.compressed_bytes.is_some() => {
                 let mut write = |bytes: &[u8], at| file.write_all_at(bytes, at).map_err(LogError::io(path, "write"));
                 let segment = self.download_compressed(store, stored, should_continue)?;
-                return Ok(segment.decompress(from..piece.end, &mut write).map_err(StoreError::from)?);
+                return Ok(segment.decompress(from..piece.end, &mut write)?);
             }
             PieceBytes::Object(stored) => ObjectFile::piece(stored, path.to_owned()),
         };
@@ -334,7 +333,7 @@ impl ReplicaUpdater {
         download(&self.bucket, &[ObjectFile::piece(stored, path.clone())], &[], false, &|_, _| should_continue())?;
         let segment = store.log().shipping().downloaded_segment(stored.piece.segment, &path);
         files::remove(disk, &path)?;
-        Ok(segment.map_err(StoreError::from)?)
+        Ok(segment?)
     }
 
     /// Adds a checkpoint to the catalog. It takes effect once the log reaches its version.

@@ -435,8 +435,7 @@ fn finish(
     let version = shorten(bucket.shared_disk(), (staging, key), plan.last, |header| match at {
         Some(VersionRef::Version(asked)) => header.version <= *asked,
         _ => true,
-    });
-    let version = version.map_err(StoreError::from)?;
+    })?;
     for dir in ["log", "chunks", "catalog"].map(|name| staging.join(name)) {
         for path in files::list(disk, &dir)? {
             disk.open(&path, Open::Read).and_then(|file| file.sync_all()).map_err(io(&path, "fsync"))?;

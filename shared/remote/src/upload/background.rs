@@ -465,7 +465,7 @@ impl Upload {
                 break;
             }
             self.seen.store(store.head().0, Release);
-            let (sent, interval) = {
+            let sent = {
                 let mut uploader = self.uploader.lock();
                 let sent = self.send(&store, &mut uploader, is_uploader(&store), &|| self.is_registered());
                 if sent.is_ok()
@@ -478,7 +478,7 @@ impl Upload {
                 {
                     tracing::warn!(%error, "cannot record the verification of the bucket");
                 }
-                (sent, uploader.bucket().interval())
+                sent
             };
             // A full disk allows no commit, so no checkpoint would prune what has been uploaded.
             if matches!(sent, Ok(true))
@@ -490,7 +490,7 @@ impl Upload {
             match sent {
                 Ok(true) => {
                     backoff = BACKOFF;
-                    self.sleep(interval);
+                    self.sleep(self.bucket.interval());
                 }
                 Ok(false) if !self.has_work() && watcher::park(self.clone()) => return,
                 Ok(false) => self.sleep(POLL_INTERVAL),
@@ -545,6 +545,12 @@ impl Upload {
         }
     }
 
+    /// Takes the upload lock, unless another process holds it or has changed the store's bucket.
+    fn try_lock(&self, store: &Store) -> Result<Option<TaskLock>, RemoteError> {
+        let Some(lock) = TaskLock::take(self.bucket.disk(), store.path(), Task::Upload)? else { return Ok(None) };
+        Ok((store.upload_state().remote()?.as_ref() == Some(&self.remote)).then_some(lock))
+    }
+
     fn allows_housekeeping(&self, store: &Store) -> bool {
         // Only an upload reports a silent bucket.
         let delays_upload = store.head() > *self.confirmed.lock() && self.bucket.is_silent_for(MAX_SILENCE);
@@ -562,10 +568,7 @@ impl Upload {
         if !self.is_verification_due(store, &uploads.progress()?) || !should_continue() {
             return Ok(());
         }
-        let Some(_lock) = TaskLock::take(self.bucket.disk(), store.path(), Task::Upload)? else { return Ok(()) };
-        if uploads.remote()?.as_ref() != Some(&self.remote) {
-            return Ok(());
-        }
+        let Some(_lock) = self.try_lock(store)? else { return Ok(()) };
         let delay_ms = match record_corruption(store, verify::verify(uploader, store, Depth::Quick, &should_continue)) {
             Ok(_) => return Ok(()),
             Err(_) if !should_continue() => return Ok(()),
@@ -584,10 +587,7 @@ impl Upload {
         if !should_continue() || !is_uploader(store) || !uploader.has_compaction_due(store) {
             return Ok(());
         }
-        let Some(_lock) = TaskLock::take(self.bucket.disk(), store.path(), Task::Upload)? else { return Ok(()) };
-        if store.upload_state().remote()?.as_ref() != Some(&self.remote) {
-            return Ok(());
-        }
+        let Some(_lock) = self.try_lock(store)? else { return Ok(()) };
         let before = self.bucket.totals();
         let compacted = uploader.compact(store, store.upload_state().progress()?.version, &should_continue);
         let (now, mut progress) = (self.bucket.totals(), store.upload_state().progress()?);
@@ -638,12 +638,7 @@ impl Upload {
             self.bucket.disk().sleep(MIN_BACKOFF);
             uploader.observe(store, should_continue)
         });
-        let Some(_lock) = TaskLock::take(self.bucket.disk(), store.path(), Task::Upload)? else {
-            return Ok(false);
-        };
-        if store.upload_state().remote()?.as_ref() != Some(&self.remote) {
-            return Ok(false);
-        }
+        let Some(_lock) = self.try_lock(store)? else { return Ok(false) };
         // Read the progress again: another process may have uploaded before the lock was taken.
         let before = store.upload_state().progress()?;
         if !writes && uploader.has_seen_another() {

@@ -86,9 +86,7 @@ impl CheckpointSender {
         files: &CheckpointFiles,
     ) -> Result<Outgoing, RemoteError> {
         let mut own = Outgoing::open(store, store.path(), files)?;
-        let open = |number: u32| {
-            LocalFile::open(store, store.replication_source().pack_path(number)).map(|file| (number, file))
-        };
+        let open = |number: u32| LocalFile::open(store, pack_path(store.path(), number)).map(|file| (number, file));
         let open: Vec<_> = files.packs.iter().copied().map(open).collect::<Result<_, _>>()?;
         let sums = std::mem::take(&mut self.sums);
         for (number, file) in open {

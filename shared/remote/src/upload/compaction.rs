@@ -33,7 +33,7 @@ pub fn merge_small_pieces(
         // The segment may have been pruned or re-encrypted.
         let local = match store.log().shipping().segment(segment) {
             Err(error) if error.is_missing_file() => return Ok(()),
-            segment => LocalPiece::new(store, segment.map_err(StoreError::from)?, piece)?,
+            segment => LocalPiece::new(store, segment?, piece)?,
         };
         let is_unchanged = |stored: &StoredPiece| {
             let read = |at: u64, out: &mut [u8]| local.read(stored.piece.start - piece.start + at, out);
@@ -80,7 +80,7 @@ impl LogCompactor {
         pieces: &[StoredPiece],
         should_continue: ShouldContinue<'_>,
     ) -> Result<Option<StoredPiece>, RemoteError> {
-        let segment = store.log().shipping().segment(pieces[0].piece.segment).map_err(StoreError::from)?;
+        let segment = store.log().shipping().segment(pieces[0].piece.segment)?;
         for stored in pieces {
             if !should_continue() {
                 return Err(RemoteError::Interrupted { what: "compacting the log in the bucket" });
@@ -89,7 +89,7 @@ impl LogCompactor {
                 return Ok(None);
             }
         }
-        if pieces[pieces.len() - 1].piece.end != segment.file_length().map_err(StoreError::from)? {
+        if pieces[pieces.len() - 1].piece.end != segment.file_length()? {
             return Ok(None);
         }
         send_compressed(bucket, store, &segment, should_continue)

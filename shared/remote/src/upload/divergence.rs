@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_store::{LogPiece, Store, StoreError, Task, UploadRecord};
+use maniac_store::{LogPiece, Store, Task, UploadRecord};
 
 use crate::client::bucket::{Bucket, ShouldContinue};
-use crate::client::state::BucketState;
+use crate::client::state::{BucketState, intact_root};
 use crate::error::{RemoteError, io};
+use crate::format::Encoding;
 use crate::format::seekable::decompress_object;
-use crate::format::{Encoding, ROOT_NAME, Root};
 use crate::lock::lock_task;
 use crate::upload::histories::{self, DIVERGED};
 use crate::upload::local_piece::LocalPiece;
@@ -68,8 +68,7 @@ pub fn compare(
 /// `Storage` if the root cannot be requested.
 pub fn is_last_writer(bucket: &Bucket, store: &Path, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
     let Some(UploadRecord { writer, version }) = UploadRecord::read(bucket.disk(), store) else { return Ok(false) };
-    let root = bucket.get(ROOT_NAME, should_continue)?.and_then(|(bytes, _)| Root::decode(&bytes).ok());
-    Ok(root.is_some_and(|root| {
+    Ok(intact_root(bucket, should_continue)?.is_some_and(|root| {
         WriterId(writer).is_standalone(root.writer) && version.is_none_or(|version| version >= root.end.version)
     }))
 }
@@ -115,7 +114,7 @@ fn has_received(
             return Ok(is_destination && uploads.progress()?.version >= version);
         }
     };
-    let segment = store.log().shipping().segment(end.segment).map_err(StoreError::from)?;
+    let segment = store.log().shipping().segment(end.segment)?;
     let mut own = vec![0; (end.offset - piece.start) as usize];
     // In a diverged log, the piece need not begin at an entry.
     LocalPiece::new(store, segment, LogPiece { start: 0, end: end.offset, ..piece })?.read(piece.start, &mut own)?;

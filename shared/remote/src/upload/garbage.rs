@@ -38,9 +38,9 @@ impl Uploader {
         let mut garbage = BucketGarbage::default();
         let objects = self.bucket().list(should_continue)?;
         let present: BTreeSet<&String> = objects.iter().map(|object| &object.name).collect();
-        if let Some(object) = referenced.iter().find(|name| !present.contains(name)).cloned() {
-            let reason = "it is missing. Call maniac_remote_verify() to upload it again".into();
-            return Err(RemoteError::Corrupt { url: self.bucket().url().to_owned(), object, reason });
+        if let Some(object) = referenced.iter().find(|name| !present.contains(name)) {
+            let reason = "it is missing. Call maniac_remote_verify() to upload it again";
+            return Err(self.bucket().corrupt(object, reason));
         }
         for object in histories::expired(&objects, histories::retained_since(store)?) {
             garbage.bytes += object.bytes;

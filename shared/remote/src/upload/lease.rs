@@ -331,7 +331,7 @@ impl KnownLease {
 fn read(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<(LeaseRecord, ObjectVersion), RemoteError> {
     let (bytes, version) =
         bucket.get(LEASE_NAME, should_continue)?.unwrap_or((Default::default(), ObjectVersion::ABSENT));
-    Ok((LeaseRecord::decode(&bytes).unwrap_or_default(), version))
+    Ok((serde_json::from_slice(&bytes).unwrap_or_default(), version))
 }
 
 /// Returns true if the lease is older than its timeout. The server's clock has to confirm that,

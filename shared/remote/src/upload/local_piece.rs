@@ -2,10 +2,10 @@
 
 use maniac_disk::File;
 use maniac_log::{LogError, Segment};
-use maniac_store::{LogPiece, Store, StoreError};
+use maniac_store::{LogPiece, Store};
 
 use crate::client::bucket::{Bucket, ShouldContinue};
-use crate::client::content::{Content, ReadAt};
+use crate::client::content::{Content, ReadAt, read_from};
 use crate::error::{RemoteError, io};
 use crate::files;
 use crate::format::StoredPiece;
@@ -28,7 +28,7 @@ impl LocalPiece {
     pub fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
         match &self.decompressed {
             Some(file) => file.read_exact_at(bytes, at).map_err(io(self.segment.path(), "read a copy of")),
-            None => Ok(self.segment.read(self.start + at, bytes).map_err(StoreError::from)?),
+            None => Ok(self.segment.read(self.start + at, bytes)?),
         }
     }
 }
@@ -38,7 +38,7 @@ fn decompress(store: &Store, segment: &Segment, piece: LogPiece) -> Result<Box<d
     let (path, file) = disk.create_temporary(&dir, "segment-", ".new").map_err(io(&dir, "create a file in"))?;
     files::remove(disk, &path)?;
     let mut write = |bytes: &[u8], at| file.write_all_at(bytes, at - piece.start).map_err(LogError::io(&path, "write"));
-    segment.decompress(piece.start..piece.end, &mut write).map_err(StoreError::from)?;
+    segment.decompress(piece.start..piece.end, &mut write)?;
     Ok(file)
 }
 
@@ -67,11 +67,7 @@ pub fn send_compressed(
     let Some((footer, file)) = segment.compressed_file() else { return Ok(None) };
     segment.check_range(0..segment.file_length()?)?;
     let stored = StoredPiece::compressed(segment.first, footer, file);
-    let read = |at: u64, out: &mut [u8]| {
-        out.copy_from_slice(&file[at as usize..][..out.len()]);
-        Ok(())
-    };
     store.upload_state().expect_orphans()?;
-    bucket.put_file(&stored.name(), Content::plain(stored.length(), &read), should_continue)?;
+    bucket.put_file(&stored.name(), Content::plain(stored.length(), &read_from(file)), should_continue)?;
     Ok(Some(stored))
 }

@@ -20,6 +20,7 @@ use maniac_store::{CheckpointFiles, LogPiece, LogPosition, Store, StoreError};
 use super::plan::{CheckpointChoice, LogChange, UploadPlan, choose_checkpoint};
 use super::writer::{WriterId, is_node, next_generation};
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
+use crate::client::content::read_from;
 use crate::client::salvage::{Salvaged, salvage};
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
@@ -123,8 +124,7 @@ impl Uploader {
     /// Keeps the bucket's history as a diverged one, and uploads the store in its place.
     pub fn supersede(&mut self, store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
         check_not_taken(&self.bucket, store.path(), should_continue)?;
-        let state = BucketState::read(&self.bucket, should_continue)?;
-        let mut state = state.ok_or_else(|| RemoteError::Empty { url: self.bucket.url().to_owned() })?;
+        let mut state = self.read(should_continue)?;
         histories::keep(&self.bucket, &mut state, should_continue)?;
         self.replace_all(store, state, should_continue)
     }
@@ -184,7 +184,7 @@ impl Uploader {
                     _ => state.end_in(store)?.is_some(),
                 };
                 if !has_all {
-                    return Err(RemoteError::Diverged { url: url(), remote_version: state.root.end.version });
+                    return Err(self.diverged(&state));
                 }
                 state
             }
@@ -401,6 +401,15 @@ impl Uploader {
         if store.is_replica() { self.bucket.require_conditions("a cluster") } else { Ok(()) }
     }
 
+    fn read(&self, should_continue: ShouldContinue<'_>) -> Result<BucketState, RemoteError> {
+        let state = BucketState::read(&self.bucket, should_continue)?;
+        state.ok_or_else(|| RemoteError::Empty { url: self.bucket.url().to_owned() })
+    }
+
+    fn diverged(&self, state: &BucketState) -> RemoteError {
+        RemoteError::Diverged { url: self.bucket.url().to_owned(), remote_version: state.root.end.version }
+    }
+
     fn has_written(&self, state: &BucketState) -> bool {
         self.writer.matches(state.root.writer)
     }
@@ -421,17 +430,12 @@ impl Uploader {
             // The directory may have been rolled back from a file system backup, and written since.
             let state = self.read_owned(should_continue)?;
             return match state.has_other_time(store)? {
-                true => Err(RemoteError::Diverged {
-                    url: self.bucket.url().to_owned(),
-                    remote_version: state.root.end.version,
-                }),
+                true => Err(self.diverged(&state)),
                 false => Ok(state),
             };
         }
         let url = self.bucket.url().to_owned();
-        let Some(state) = BucketState::read(&self.bucket, should_continue)? else {
-            return Err(RemoteError::Empty { url });
-        };
+        let state = self.read(should_continue)?;
         // The last writer needs no majority: it uploads only committed entries, under a condition.
         if !self.has_written(&state) {
             // This node may have been deposed, or may not have applied all commits yet.
@@ -445,7 +449,7 @@ impl Uploader {
             }
             // The comparison is impossible if this node's log starts after the bucket's end.
             if remote_version >= store.replication_source().log_start()? && state.end_in(store)?.is_none() {
-                return Err(RemoteError::Diverged { url, remote_version });
+                return Err(self.diverged(&state));
             }
         }
         Ok(state)
@@ -454,10 +458,9 @@ impl Uploader {
     /// Reads the bucket's state, and fails unless this directory wrote the root.
     pub fn read_owned(&self, should_continue: ShouldContinue<'_>) -> Result<BucketState, RemoteError> {
         let url = self.bucket.url().to_owned();
-        match BucketState::read(&self.bucket, should_continue)? {
-            Some(state) if self.has_written(&state) => Ok(state),
-            Some(state) => Err(RemoteError::Fenced { url, remote_version: state.root.end.version }),
-            None => Err(RemoteError::Empty { url }),
+        match self.read(should_continue)? {
+            state if self.has_written(&state) => Ok(state),
+            state => Err(RemoteError::Fenced { url, remote_version: state.root.end.version }),
         }
     }
 
@@ -485,7 +488,7 @@ impl Uploader {
             match state.root.tail.take() {
                 // The local log no longer supplies the inline tail, so preserve it as an object.
                 Some((tail, bytes)) if !restarts_log && !has(&tail) => {
-                    state.root.pieces.push(self.send_bytes(store, tail, &bytes, should_continue)?);
+                    state.root.pieces.push(send_piece(&self.bucket, store, tail, &read_from(&bytes), should_continue)?);
                 }
                 tail => {
                     state.root.tail = tail;
@@ -548,7 +551,7 @@ impl Uploader {
         self.bucket.begin_transfer(plan.objects.iter().map(|piece| piece.end - piece.start).sum());
         for &piece in &plan.objects {
             // One handle serves checksum and upload, since re-encryption may replace the file.
-            let segment = store.log().shipping().segment(piece.segment).map_err(StoreError::from)?;
+            let segment = store.log().shipping().segment(piece.segment)?;
             // The last segment stays uncompressed, so that a restore can append to it without a key.
             let is_whole = piece.start == 0 && piece.segment < plan.end.segment;
             if is_whole && let Some(whole) = send_compressed(&self.bucket, store, &segment, should_continue)? {
@@ -585,10 +588,7 @@ impl Uploader {
             if !is_ahead && let Some((end, _)) = store.replication_source().end_of(state.root.end.version)? {
                 store.log().shipping().segment(end.segment)?.check_range(0..end.offset)?;
             }
-            return Err(RemoteError::Diverged {
-                url: self.bucket.url().to_owned(),
-                remote_version: state.root.end.version,
-            });
+            return Err(self.diverged(state));
         }
         Ok(has_rekeyed || !is_continued)
     }
@@ -609,23 +609,9 @@ impl Uploader {
         // An empty segment is superseded by the local segment of the same name.
         let tail = state.root.tail.take().filter(|(tail, _)| tail.last >= tail.segment);
         for (piece, bytes) in tail.into_iter().chain(store.replication_source().bridge(end)?) {
-            state.root.pieces.push(self.send_bytes(store, piece, &bytes, should_continue)?);
+            state.root.pieces.push(send_piece(&self.bucket, store, piece, &read_from(&bytes), should_continue)?);
         }
         Ok(state.end_of_pieces().is_some())
-    }
-
-    fn send_bytes(
-        &self,
-        store: &Store,
-        piece: LogPiece,
-        bytes: &[u8],
-        should_continue: ShouldContinue<'_>,
-    ) -> Result<StoredPiece, RemoteError> {
-        let read = |at: u64, out: &mut [u8]| {
-            out.copy_from_slice(&bytes[at as usize..][..out.len()]);
-            Ok(())
-        };
-        send_piece(&self.bucket, store, piece, &read, should_continue)
     }
 
     /// Writes the root, unless the key was rotated during the upload. The root's key file could

@@ -9,7 +9,7 @@ use maniac_log::segment_path;
 use maniac_store::{LogPiece, Store, UploadProgress};
 use parking_lot::Mutex;
 
-use crate::cache::download::{ObjectFile, manifest_path};
+use crate::cache::download::{ObjectFile, manifest_path, pack_path};
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::client::content::{Content, ReadAt};
 use crate::client::fetch::{Part, Target, fetch};
@@ -98,7 +98,7 @@ fn repair_all(
         if !has_history_of(store, &state)? {
             let reason = "this store lacks its contents, and has less history than the bucket. Give --remote or \
                           maniac_remote a new prefix, and keep this one for its older versions";
-            return Err(RemoteError::Corrupt { url: bucket.url().to_owned(), object, reason: reason.into() });
+            return Err(bucket.corrupt(&object, reason));
         }
         uploader.replace_all(store, state, should_continue)?;
         result.reuploaded = true;
@@ -106,8 +106,8 @@ fn repair_all(
         let mut unchecked = data_objects(store, &uploader.read_owned(should_continue)?);
         unchecked.retain(|name, _| !objects.contains_key(name));
         if let Some(object) = repair(&bucket, store, &unchecked, depth, &mut result.repaired, should_continue)? {
-            let reason = "the store has replaced its file during the repair. Call maniac_remote_verify() again".into();
-            return Err(RemoteError::Corrupt { url: bucket.url().to_owned(), object, reason });
+            let reason = "the store has replaced its file during the repair. Call maniac_remote_verify() again";
+            return Err(bucket.corrupt(&object, reason));
         }
     }
     Ok(result)
@@ -193,12 +193,8 @@ fn data_objects(store: &Store, state: &BucketState) -> Objects {
     let mut objects = Vec::new();
     for checkpoint in &state.index.checkpoints {
         objects.push(ObjectFile::manifest(checkpoint, manifest_path(store.path(), checkpoint.version)));
-        objects.extend(
-            checkpoint
-                .packs
-                .iter()
-                .map(|pack| ObjectFile::pack(pack, store.replication_source().pack_path(pack.number))),
-        );
+        objects
+            .extend(checkpoint.packs.iter().map(|pack| ObjectFile::pack(pack, pack_path(store.path(), pack.number))));
     }
     let all = pieces.chain(objects.into_iter().map(|object| (object, None)));
     all.map(|object| (object.0.object.clone(), object)).collect()
