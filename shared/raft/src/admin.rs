@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::future::ready;
 use futures_util::stream::FuturesUnordered;
-use maniac_store::{Store, StoreError};
+use maniac_store::StoreError;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, LogIdOptionExt};
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
-use crate::config::{cluster_error, misconfigured};
+use crate::config::{Config, cluster_error, misconfigured};
 use crate::membership::Address;
 use crate::runtime::wait;
 use crate::transport::{ChangeKind, ChangeRequest, Leasing, MemberState, NO_LEADER, PEER_TIMEOUT, Proposer, Raft};
@@ -28,13 +28,9 @@ pub type ShouldContinue<'a> = &'a dyn Fn() -> bool;
 
 /// The administrative operations of a running node. They block the calling thread.
 pub struct Admin {
-    pub id: u64,
-    pub address: String,
-    pub store: Arc<Store>,
-    pub raft: Raft,
-    pub proposer: Proposer,
+    pub config: Config,
+    pub proposer: Arc<Proposer>,
     pub leasing: Arc<Leasing>,
-    pub timeout: Duration,
     pub handle: Handle,
 }
 
@@ -82,12 +78,12 @@ pub fn await_change(
 impl Admin {
     /// Applies a change on the leader, which may be another node.
     pub fn submit(&self, change: &ChangeRequest, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
-        poll_until(Instant::now() + self.timeout, || self.leader().is_some());
+        poll_until(Instant::now() + self.config.timeout(), || self.leader().is_some());
         let (leader, address) = self.proposer.leader().ok_or_else(|| cluster_error(NO_LEADER))?;
-        if leader == self.id {
+        if leader == self.config.id {
             return self.apply(change, should_continue);
         }
-        let (peers, change) = (self.proposer.peers().clone(), change.clone());
+        let (peers, change) = (self.proposer.peers.clone(), change.clone());
         await_change(&self.handle, should_continue, async move { peers.at(leader, &address)?.change(change).await })
     }
 
@@ -98,14 +94,14 @@ impl Admin {
         }
         let followers = self.nodes().into_iter().filter(|node| node.role == "follower");
         let answers = FuturesUnordered::from_iter(followers.map(|MemberState { id, address, .. }| {
-            let peers = self.proposer.peers().clone();
+            let peers = self.proposer.peers.clone();
             async move {
                 let view = peers.at(id, &address).ok()?.nodes(PEER_TIMEOUT).await.ok()?;
                 view.iter().any(|node| node.is_here && node.problem.is_none()).then_some(id)
             }
         }));
         if let Ok(Some(to)) = wait(&self.handle, async move { answers.filter_map(ready).next().await }) {
-            let deadline = Instant::now() + 2 * self.timeout;
+            let deadline = Instant::now() + 2 * self.config.timeout();
             if let Err(error) = self.transfer_leader(to, &|| Instant::now() < deadline) {
                 tracing::warn!(%error, "the transfer is not confirmed");
             }
@@ -117,14 +113,14 @@ impl Admin {
     }
 
     fn leader(&self) -> Option<u64> {
-        self.raft.metrics().borrow_watched().current_leader
+        self.proposer.leader().map(|(id, _)| id)
     }
 
     fn check_leads(&self) -> Result<(), StoreError> {
         // A node that has just started is about to be elected.
-        poll_until(Instant::now() + self.timeout, || self.leader().is_some());
+        poll_until(Instant::now() + self.config.timeout(), || self.leader().is_some());
         match self.leader() {
-            Some(leader) if leader == self.id => Ok(()),
+            Some(leader) if leader == self.config.id => Ok(()),
             Some(leader) => Err(cluster_error(format!("node {leader} leads the cluster now: try again"))),
             None => Err(cluster_error(NO_LEADER)),
         }
@@ -132,7 +128,7 @@ impl Admin {
 
     /// Returns the voters as they will be after any membership change in progress.
     fn voters(&self) -> BTreeSet<u64> {
-        let members = self.raft.metrics().borrow_watched().membership_config.clone();
+        let members = self.proposer.raft.metrics().borrow_watched().membership_config.clone();
         members.get_joint_config().last().cloned().unwrap_or_default()
     }
 
@@ -146,7 +142,7 @@ impl Admin {
             nodes.filter(|node| !has_responded(node, started)).map(|node| node.id.to_string()).collect::<Vec<_>>()
         };
         if voters.is_empty()
-            || poll_until(started + self.timeout.max(PEER_TIMEOUT), || silent().len() * 2 < voters.len())
+            || poll_until(started + self.config.timeout().max(PEER_TIMEOUT), || silent().len() * 2 < voters.len())
         {
             return Ok(());
         }
@@ -157,18 +153,15 @@ impl Admin {
     }
 
     /// Runs an administrative change on the leader while proposals are paused.
-    fn change<T, E>(
+    fn change<T, E: std::fmt::Display, F: Future<Output = Result<T, E>> + Send + 'static>(
         &self,
         should_continue: ShouldContinue<'_>,
-        change: impl Future<Output = Result<T, E>> + Send + 'static,
-    ) -> Result<(), StoreError>
-    where
-        E: std::fmt::Display,
-    {
+        change: impl FnOnce(Raft) -> F,
+    ) -> Result<(), StoreError> {
         self.check_leads()?;
-        let proposer = self.proposer.clone();
+        let (proposer, change) = (self.proposer.clone(), change(self.proposer.raft.clone()));
         await_change(&self.handle, should_continue, async move {
-            let _paused = proposer.proposals().pause().await.ok_or_else(|| Status::unavailable(NO_LEADER))?;
+            let _paused = proposer.proposals.pause().await.ok_or_else(|| Status::unavailable(NO_LEADER))?;
             change.await.map(drop).map_err(|error| Status::unavailable(error.to_string()))
         })
     }
@@ -188,7 +181,7 @@ impl Admin {
 
     /// Checks that node `id` of this cluster responds at `address`.
     fn probe(&self, id: u64, address: &str) -> Result<(), StoreError> {
-        let (peers, at) = (self.proposer.peers().clone(), address.to_owned());
+        let (peers, at) = (self.proposer.peers.clone(), address.to_owned());
         wait(&self.handle, async move { peers.at(id, &at)?.identity(PEER_TIMEOUT).await.map(drop) })?
             .map_err(|status| cluster_error(format!("node {id} can't be reached at {address}: {}", status.message())))
     }
@@ -197,8 +190,8 @@ impl Admin {
     fn admit(&self, id: u64, address: &str, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
         self.check_leads()?;
         if self.voters().contains(&id) {
-            let promotion = self.raft.metrics().borrow_watched().membership_config.log_id().next_index();
-            return (self.store.head().0 >= promotion)
+            let promotion = self.proposer.raft.metrics().borrow_watched().membership_config.log_id().next_index();
+            return (self.proposer.store.head().0 >= promotion)
                 .then_some(())
                 .ok_or_else(|| cluster_error("the promotion is not committed yet"));
         }
@@ -224,8 +217,7 @@ impl Admin {
         learner: bool,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), StoreError> {
-        let raft = self.raft.clone();
-        let (address, head) = (Address(address.to_owned()), self.store.head());
+        let (address, head) = (Address(address.to_owned()), self.proposer.store.head());
         if let Some(known) = self.nodes().iter().find(|node| node.id == id && node.address != address.0) {
             let registered = &known.address;
             return Err(misconfigured(format!("node {id} is at {registered}: to move it, remove it and add it again")));
@@ -233,7 +225,7 @@ impl Admin {
         self.check_leads()?;
         self.probe(id, &address.0)?;
         self.update_own_address(should_continue)?;
-        self.change(should_continue, async move { raft.add_learner(id, address, false).await })?;
+        self.change(should_continue, |raft| async move { raft.add_learner(id, address, false).await })?;
         let has_caught_up = || !self.nodes().iter().any(|node| node.id == id && node.version < Some(head.0));
         poll_until(Instant::now() + MEMBERSHIP_TIMEOUT, || {
             has_caught_up() || !should_continue() || !self.proposer.leads()
@@ -247,11 +239,12 @@ impl Admin {
     /// Updates this node's address in the membership if it is the only member. A single node can be
     /// restarted at another address without that being noticed.
     fn update_own_address(&self, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
-        if self.nodes().iter().any(|node| !node.is_here || node.address == self.address) {
+        if self.nodes().iter().any(|node| !node.is_here || node.address == self.config.address()) {
             return Ok(());
         }
-        let (raft, moved) = (self.raft.clone(), BTreeMap::from([(self.id, Address(self.address.clone()))]));
-        self.change(should_continue, async move { raft.change_membership(ChangeMembers::SetNodes(moved), true).await })
+        let moved = BTreeMap::from([(self.config.id, Address(self.config.address()))]);
+        let change = ChangeMembers::SetNodes(moved);
+        self.change(should_continue, |raft| async move { raft.change_membership(change, true).await })
     }
 
     /// Promotes a learner to a voter.
@@ -263,10 +256,8 @@ impl Admin {
         if self.nodes().iter().any(|node| node.id == id) {
             self.check_quorum(&self.voters().into_iter().chain([id]).collect())?;
         }
-        let raft = self.raft.clone();
-        self.change(should_continue, async move {
-            raft.change_membership(ChangeMembers::AddVoterIds([id].into()), true).await
-        })
+        let change = ChangeMembers::AddVoterIds([id].into());
+        self.change(should_continue, |raft| async move { raft.change_membership(change, true).await })
     }
 
     /// Removes a voter or a learner from the cluster.
@@ -274,7 +265,7 @@ impl Admin {
     /// # Errors
     /// `BadNode` if there is no such node; otherwise as for `promote`.
     fn remove(&self, id: u64, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
-        let (raft, mut voters) = (self.raft.clone(), self.voters());
+        let mut voters = self.voters();
         if !self.nodes().iter().any(|node| node.id == id) {
             return Err(misconfigured(format!("the cluster has no node {id}: see maniac_cluster")));
         }
@@ -282,7 +273,7 @@ impl Admin {
             true => self.check_quorum(&voters).map(|()| ChangeMembers::RemoveVoters([id].into()))?,
             false => ChangeMembers::RemoveNodes([id].into()),
         };
-        self.change(should_continue, async move { raft.change_membership(change, false).await })
+        self.change(should_continue, |raft| async move { raft.change_membership(change, false).await })
     }
 
     /// Transfers leadership to node `to` and waits until it is elected.
@@ -295,21 +286,21 @@ impl Admin {
             return Err(misconfigured(format!("node {to} is not a voter: see maniac_cluster")));
         }
         // After a transfer to itself, openraft would refuse entries until another node is elected.
-        if to == self.id {
-            return self.change(should_continue, async { Ok::<_, StoreError>(()) });
+        if to == self.config.id {
+            return self.change(should_continue, |_| async { Ok::<_, StoreError>(()) });
         }
         self.check_leads()?;
-        let (raft, started, head) = (self.raft.clone(), Instant::now(), Some(self.store.head().0));
+        let (started, head) = (Instant::now(), Some(self.proposer.store.head().0));
         let is_ready = |node: &MemberState| node.id == to && has_responded(node, started) && node.version >= head;
-        if !poll_until(started + self.timeout.max(PEER_TIMEOUT), || self.nodes().iter().any(is_ready)) {
+        if !poll_until(started + self.config.timeout().max(PEER_TIMEOUT), || self.nodes().iter().any(is_ready)) {
             return Err(cluster_error(format!("node {to} does not answer, or is far behind: see maniac_cluster")));
         }
-        tracing::info!(node = self.id, to, "transferring leadership");
+        tracing::info!(node = self.config.id, to, "transferring leadership");
         // A transaction that is open during the election could conflict with one that starts after it.
         let leasing = self.leasing.clone();
         let _leases = wait(&self.handle, async move { leasing.drain().await })?;
-        self.change(should_continue, async move { raft.trigger().transfer_leader(to).await })?;
-        match poll_until(Instant::now() + self.timeout, || self.leader() == Some(to)) {
+        self.change(should_continue, |raft| async move { raft.trigger().transfer_leader(to).await })?;
+        match poll_until(Instant::now() + self.config.timeout(), || self.leader() == Some(to)) {
             true => Ok(()),
             false => {
                 Err(cluster_error(format!("node {to} has not been elected yet: check maniac_cluster for the outcome")))

@@ -15,7 +15,7 @@ use maniac_store::{Store, StoreError};
 use prost::Message;
 use tonic::{Code, Status};
 
-use crate::config::{Config, cluster_error};
+use crate::config::Config;
 use crate::membership::Address;
 use crate::runtime::{new_runtime, wait};
 use crate::transport::tls::{Tls, tls_hint};
@@ -45,7 +45,7 @@ pub fn discover(
     config: &Config,
     should_continue: &dyn Fn() -> bool,
 ) -> Result<Decision<Identified>, StoreError> {
-    let (runtime, tls) = (new_runtime(1).map_err(cluster_error)?, config.tls()?);
+    let (runtime, tls) = (new_runtime(1)?, config.tls()?);
     let own =
         Candidate { key_id: store.log().master_key_id()?, ..candidate(config, store.last_written() > Version(0)) };
     let status = Status::with_details(Code::Unavailable, "this node waits for its cluster", own.encode_to_vec().into());

@@ -20,7 +20,7 @@ use crate::admin::{ShouldContinue, await_change};
 use crate::config::cluster_error;
 use crate::member::{failure, running};
 use crate::node_file::{NodeFile, check_in_place};
-use crate::progress::{Progress, ProgressSender};
+use crate::progress::Progress;
 use crate::runtime::{BackgroundRuntime, wait};
 use crate::transport::{ChangeKind, ChangeRequest, CommitError, MemberState, Peer, Stage, transfer_time, unavailable};
 
@@ -39,14 +39,14 @@ pub fn attach(store: &Store) {
 /// cluster, or if it has failed or was refused.
 pub fn nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
     if let Some(member) = running(store) {
-        return Ok(member.nodes());
+        return Ok(member.proposer.nodes());
     }
     if let Some(reason) = failure(store) {
         return Err(cluster_error(format!("the node has failed, and keeps restarting: {reason}")));
     }
     NodeFile::check_startable(store)?;
     let Ok(NodeFile { socket, config, .. }) = NodeFile::current(store) else { return Ok(Vec::new()) };
-    let (runtime, id) = (BackgroundRuntime::start(1).map_err(cluster_error)?, store.id());
+    let (runtime, id) = (BackgroundRuntime::start(1)?, store.id());
     let ask = async move {
         match Peer::on_socket(&socket, id, config.id).await {
             Ok(peer) => peer.nodes(config.timeout()).await,
@@ -80,7 +80,7 @@ pub fn change(
     }
     let stopped = || cluster_error(format!("no process runs {} as a node of a cluster", store.path().display()));
     let NodeFile { socket, config, .. } = NodeFile::current(store).map_err(|_| stopped())?;
-    let (runtime, id) = (BackgroundRuntime::start(1).map_err(cluster_error)?, store.id());
+    let (runtime, id) = (BackgroundRuntime::start(1)?, store.id());
     let peer = wait(runtime.handle(), async move { Peer::on_socket(&socket, id, config.id).await })?;
     let peer = peer.map_err(|_| stopped())?;
     await_change(runtime.handle(), should_continue, async move { peer.change(change).await })
@@ -95,7 +95,7 @@ struct Client {
 
 /// Returns the commit timeout.
 fn timeout(store: &Store) -> Duration {
-    running(store).map_or_else(|| NodeFile::timeout(store), |member| member.timeout())
+    running(store).map_or_else(|| NodeFile::timeout(store), |member| member.admin.config.timeout())
 }
 
 #[derive(Default)]
@@ -203,7 +203,7 @@ impl Cluster for Client {
     }
 
     fn leads(&self, store: &Store) -> bool {
-        running(store).is_some_and(|member| member.leads())
+        running(store).is_some_and(|member| member.proposer.leads())
     }
 
     fn read_within(&self, store: &Arc<Store>, age: Duration) -> Result<(), StoreError> {
@@ -255,16 +255,13 @@ impl Client {
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, CommitError> {
         let (runtime, peer) = self.connect(store).map_err(CommitError::rejected)?;
-        let entry = entry.clone();
-        let commit = |reporter: ProgressSender| async move {
+        let (entry, (reporter, progress)) = (entry.clone(), Progress::new());
+        drop(runtime.spawn(async move {
             let notify = |stage, version| {
                 if stage == Stage::Acknowledged { reporter.acknowledged(version) } else { reporter.written(version) }
             };
-            peer.commit(&entry, durability, within, notify).await
-        };
-        let (reporter, progress) = Progress::new();
-        let decided = commit(reporter.clone());
-        drop(runtime.spawn(async move { reporter.decided(decided.await) }));
+            reporter.decided(peer.commit(&entry, durability, within, notify).await);
+        }));
         progress.follow(Duration::MAX, written)
     }
 
@@ -295,7 +292,7 @@ impl Client {
         let Socket { runtime, connection } = &mut *self.socket.lock();
         let runtime = match runtime {
             Some(runtime) => runtime.handle(),
-            None => runtime.insert(BackgroundRuntime::start(1).map_err(cluster_error)?).handle(),
+            None => runtime.insert(BackgroundRuntime::start(1)?).handle(),
         };
         if let Some((peer, _)) = connection.as_ref().filter(|(_, task)| !task.is_finished()) {
             return Ok((runtime.clone(), peer.clone()));

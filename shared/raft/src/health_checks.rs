@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
-use maniac_store::Store;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -16,11 +15,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Asks the leader for its version, and measures how long that takes to become visible here.
-pub async fn check_lag(store: Arc<Store>, proposer: Proposer) {
-    let health = proposer.health();
+pub async fn check_lag(proposer: Arc<Proposer>) {
+    let Proposer { store, health, .. } = &*proposer;
     loop {
         let asked_at = Instant::now();
-        let Some(version) = leader_version(&store, &proposer).await else {
+        let Some(version) = leader_version(&proposer).await else {
             sleep(POLL_INTERVAL).await;
             continue;
         };
@@ -39,19 +38,20 @@ pub async fn check_lag(store: Arc<Store>, proposer: Proposer) {
     }
 }
 
-async fn leader_version(store: &Store, proposer: &Proposer) -> Option<Version> {
+async fn leader_version(proposer: &Proposer) -> Option<Version> {
     if proposer.leads() {
-        return Some(store.head());
+        return Some(proposer.store.head());
     }
     let (leader, address) = proposer.leader()?;
-    let view = proposer.peers().at(leader, &address).ok()?.nodes(PEER_TIMEOUT).await.ok()?;
+    let view = proposer.peers.at(leader, &address).ok()?.nodes(PEER_TIMEOUT).await.ok()?;
     view.iter().find(|node| node.is_here && node.role == "leader")?.version.map(Version)
 }
 
 /// Reports an invalid certificate, and the corruption that any process has found in the store. A
 /// leader with either transfers its leadership.
-pub async fn check_defects(store: Arc<Store>, proposer: Proposer, admin: Arc<Admin>) {
-    let (mut verified, tls) = (None, proposer.peers().tls.as_deref());
+pub async fn check_defects(admin: Arc<Admin>) {
+    let Proposer { store, peers, health, .. } = &*admin.proposer;
+    let (mut verified, tls) = (None, peers.tls.as_deref());
     loop {
         let corruption = store.corruption_marker().read();
         if std::mem::replace(&mut verified, corruption.clone()) != corruption && corruption.is_some() {
@@ -62,9 +62,9 @@ pub async fn check_defects(store: Arc<Store>, proposer: Proposer, admin: Arc<Adm
         let advice = "Stop the node, delete its store, and let it join again";
         let corruption = corruption.map(|reason| format!("this node's copy is corrupt: {reason}. {advice}"));
         let defect = corruption.or_else(|| Some(format!("other nodes refuse {}: renew it", tls?.defect()?)));
-        let must_resign = defect.is_some() && proposer.leads();
-        proposer.health().report.lock().certificate_expiry = tls.and_then(|tls| tls.current().expiry());
-        proposer.health().report.lock().defect = defect;
+        let must_resign = defect.is_some() && admin.proposer.leads();
+        health.report.lock().certificate_expiry = tls.and_then(|tls| tls.current().expiry());
+        health.report.lock().defect = defect;
         if must_resign {
             let admin = admin.clone();
             drop(spawn_blocking(move || admin.resign()).await);

@@ -17,7 +17,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// # Errors
 /// `Cluster` if it does not respond, and `BadNode` if this node's id is taken.
 pub fn query_cluster(config: &Config, address: &str) -> Result<Identified, StoreError> {
-    let (runtime, tls) = (BackgroundRuntime::start(1).map_err(cluster_error)?, config.tls()?);
+    let (runtime, tls) = (BackgroundRuntime::start(1)?, config.tls()?);
     let (join, tls_hint, within) = (address.to_owned(), tls_hint(tls.as_deref()), config.timeout());
     let found = wait(runtime.handle(), async move {
         let found = identify(&join, tls.as_ref()).await?;

@@ -14,7 +14,7 @@ use maniac_store::{Acknowledged, Lease, OnWritten, Store, StoreError, TaskLock};
 use openraft::SnapshotPolicy;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::Runtime;
 use tonic::Status;
 use tonic::transport::Server;
 
@@ -25,7 +25,6 @@ use crate::election::{log_state_changes, seek_reelection};
 use crate::health_checks::{check_defects, check_lag};
 use crate::leader::appender::Outcome;
 use crate::leader::proposals::LEADERSHIP_LOST;
-use crate::leader::watchers::WriteWatchers;
 use crate::membership::Address;
 use crate::node::{Node, base_config};
 use crate::node_file::{NodeFile, check_in_place};
@@ -37,7 +36,7 @@ use crate::storage::state_machine::{StateMachine, referenced_version};
 use crate::storage::worker::WorkerThread;
 use crate::transport::socket;
 use crate::transport::{
-    BatchPacer, ChangeKind, ChangeRequest, CommitError, Leasing, Listener, MemberState, Network, Peers, Proposer, Raft,
+    BatchPacer, ChangeKind, ChangeRequest, CommitError, Leasing, Listener, Network, Peers, Proposer, Raft,
     Reachability, Service, replicate_bucket_setting, unavailable,
 };
 
@@ -65,14 +64,8 @@ pub enum Origin {
 /// It owns the node's runtime and holds the store's node lock, so at most one exists per store
 /// across all processes. Its methods block the calling thread.
 pub struct Member {
-    config: Config,
     pub admin: Arc<Admin>,
-    store: Arc<Store>,
-    raft: Raft,
-    proposer: Proposer,
-    watchers: Arc<WriteWatchers>,
-    leasing: Arc<Leasing>,
-    handle: Handle,
+    pub proposer: Arc<Proposer>,
     runtime: Mutex<Option<Runtime>>,
     _lock: TaskLock,
 }
@@ -97,7 +90,7 @@ pub fn failure(store: &Store) -> Option<String> {
 
 /// Returns the store's node if this process runs it.
 pub fn running(store: &Store) -> Option<Arc<Member>> {
-    RUNNING.lock().iter().find(|member| std::ptr::eq(&*member.store, store)).cloned()
+    RUNNING.lock().iter().find(|member| std::ptr::eq(&*member.proposer.store, store)).cloned()
 }
 
 /// Returns true if this process runs the store's node, or stands by to run it.
@@ -150,7 +143,7 @@ pub fn stand_by(store: &Arc<Store>, config: &Config, failure: Option<String>) ->
 
 /// Assembles the node on a new runtime.
 pub fn run(store: &Arc<Store>, config: &Config, lock: TaskLock, origin: Origin) -> Result<(), StoreError> {
-    let (tls, runtime) = (config.tls()?, new_runtime(THREADS).map_err(cluster_error)?);
+    let (tls, runtime) = (config.tls()?, new_runtime(THREADS)?);
     let (id, listen) = (config.id, config.listen);
     // Bind first, so that the store does not become a node if the address is in use.
     let port = wait(runtime.handle(), Listener::bind(listen, tls.clone()))??;
@@ -179,7 +172,6 @@ pub fn run(store: &Arc<Store>, config: &Config, lock: TaskLock, origin: Origin) 
         ..base_config()
     };
     let settings = Arc::new(settings.validate().map_err(cluster_error)?);
-    let (watchers, maintained) = (node.appender.watchers.clone(), node.clone());
     let pace = Arc::new(BatchPacer::default());
     let reachability = Arc::new(Reachability::new(Duration::from_millis(settings.election_timeout_max)));
     let network =
@@ -190,9 +182,9 @@ pub fn run(store: &Arc<Store>, config: &Config, lock: TaskLock, origin: Origin) 
         let raft = Raft::new(id, settings, network, log, machine).await.map_err(io::Error::other)?;
         seek_reelection(&node, &raft).await.map_err(io::Error::other)?;
         drop(tokio::spawn(replicate_bucket_setting(raft.clone(), node.store.clone(), peers.clone())));
-        let proposer = Proposer::new(id, node.clone(), raft.clone(), peers, reachability.clone());
-        let leasing = Arc::new(Leasing::new(id, node.store.clone(), proposer.clone(), reachability));
-        let service = Service::new(id, node, raft.clone(), proposer.clone(), leasing.clone(), pace, apply_change);
+        let proposer = Arc::new(Proposer::new(id, node, raft.clone(), peers, reachability));
+        let leasing = Arc::new(Leasing::new(proposer.clone()));
+        let service = Service::new(proposer.clone(), leasing.clone(), pace, apply_change);
         // Other nodes join as soon as this one answers, so the cluster must exist by then.
         if let Origin::Found(voters) = origin
             && !raft.is_initialized().await.map_err(io::Error::other)?
@@ -208,37 +200,19 @@ pub fn run(store: &Arc<Store>, config: &Config, lock: TaskLock, origin: Origin) 
     let begun = wait(runtime.handle(), begin)?.map_err(|error| cluster_error(format!("{listen}: {error}")));
     let (raft, proposer, leasing, socket) = begun?;
     NodeFile::new(store, config.clone(), socket)?.write(store)?;
-    let admin = Arc::new(Admin {
-        id,
-        address: config.address(),
-        store: store.clone(),
-        raft: raft.clone(),
-        proposer: proposer.clone(),
-        leasing: leasing.clone(),
-        timeout: config.timeout(),
-        handle: runtime.handle().clone(),
-    });
-    drop(runtime.spawn(check_lag(store.clone(), proposer.clone())));
-    drop(runtime.spawn(check_defects(store.clone(), proposer.clone(), admin.clone())));
-    drop(runtime.spawn(seek_admission(store.clone(), config.clone(), proposer.peers().clone())));
-    let member = Arc::new(Member {
-        config: config.clone(),
-        admin,
-        store: store.clone(),
-        raft,
-        proposer,
-        watchers,
-        leasing,
-        handle: runtime.handle().clone(),
-        runtime: Mutex::new(Some(runtime)),
-        _lock: lock,
-    });
+    let handle = runtime.handle().clone();
+    let admin = Arc::new(Admin { config: config.clone(), proposer: proposer.clone(), leasing, handle: handle.clone() });
+    drop(runtime.spawn(check_lag(proposer.clone())));
+    drop(runtime.spawn(check_defects(admin.clone())));
+    drop(runtime.spawn(seek_admission(store.clone(), config.clone(), proposer.peers.clone())));
+    let member =
+        Arc::new(Member { admin, proposer: proposer.clone(), runtime: Mutex::new(Some(runtime)), _lock: lock });
     RUNNING.lock().push(member.clone());
     tracing::info!(node = id, %listen, store = %store.path().display(), "node started");
-    drop(member.handle.spawn(run_maintenance(member.raft.clone(), maintained, config.catch_up_bytes())));
+    drop(handle.spawn(run_maintenance(raft.clone(), proposer.node.clone(), config.catch_up_bytes())));
     let store = store.clone();
-    drop(member.handle.spawn(member.proposer.clone().probe_links(move |to| transfer_in_background(store.clone(), to))));
-    drop(member.handle.spawn(restart_on_failure(member.raft.clone(), Arc::downgrade(&member))));
+    drop(handle.spawn(proposer.probe_links(move |to| transfer_in_background(store.clone(), to))));
+    drop(handle.spawn(restart_on_failure(raft, Arc::downgrade(&member))));
     Ok(())
 }
 
@@ -254,7 +228,7 @@ pub fn stop(store: &Store, expects_restart: bool) -> Result<bool, StoreError> {
     if !expects_restart {
         NodeFile::stop(store)?;
     }
-    member.proposer.health().report.lock().is_stopping = true;
+    member.proposer.health.report.lock().is_stopping = true;
     member.admin.resign();
     Ok(member.shut_down())
 }
@@ -273,7 +247,7 @@ async fn restart_on_failure(raft: Raft, member: Weak<Member>) {
     // Use a separate thread, because the node's runtime is about to shut down.
     let restart = move || {
         let Some(member) = member.upgrade() else { return };
-        let (store, config) = (member.store.clone(), member.config.clone());
+        let (store, config) = (member.proposer.store.clone(), member.admin.config.clone());
         if member.shut_down() {
             tracing::error!(node = config.id, error, "node failed; restarting");
             drop(member);
@@ -293,18 +267,13 @@ impl Member {
         if RUNNING.lock().extract_if(.., |other| Arc::ptr_eq(other, self)).next().is_none() {
             return false;
         }
-        let raft = self.raft.clone();
-        let clean = wait(&self.handle, async move { raft.shutdown().await.is_ok() }).unwrap_or(false);
-        tracing::info!(node = self.config.id, clean, "node stopped");
+        let raft = self.proposer.raft.clone();
+        let clean = wait(&self.admin.handle, async move { raft.shutdown().await.is_ok() }).unwrap_or(false);
+        tracing::info!(node = self.admin.config.id, clean, "node stopped");
         if let Some(runtime) = self.runtime.lock().take() {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         }
         true
-    }
-
-    /// Returns how long a commit waits for a quorum.
-    pub fn timeout(&self) -> Duration {
-        self.config.timeout()
     }
 
     /// Commits an entry through the leader, possibly proposing it several times. See
@@ -318,7 +287,8 @@ impl Member {
     ) -> Result<Acknowledged, CommitError> {
         let (reporter, progress) = Progress::new();
         let (watcher, listener) = (reporter.clone(), reporter.clone());
-        let registration = self.watchers.register(entry, move |version| watcher.written(version));
+        let registration =
+            self.proposer.node.appender.watchers.register(entry, move |version| watcher.written(version));
         let notify = Box::new(move |outcome| match outcome {
             Outcome::Acknowledged(version) => listener.acknowledged(version),
             Outcome::Committed(version) => listener.decided(Ok(version)),
@@ -328,11 +298,11 @@ impl Member {
         // A new branch or tag takes the slow path, which checks that every node has its version.
         // That path must drop `notify`, so that the wait ends if its task does.
         let notify = referenced_version(entry).is_none().then_some(notify);
-        if notify.is_some_and(|notify| self.proposer.proposals().write(entry, durability, notify)) {
+        if notify.is_some_and(|notify| self.proposer.proposals.write(entry, durability, notify)) {
             return progress.follow(within, written);
         }
-        let (proposer, leasing, entry) = (self.proposer.clone(), self.leasing.clone(), entry.clone());
-        drop(self.handle.spawn(async move {
+        let (proposer, leasing, entry) = (self.proposer.clone(), self.admin.leasing.clone(), entry.clone());
+        drop(self.admin.handle.spawn(async move {
             let (_registration, branch) = (registration, entry.header().branch);
             let outcome = proposer.commit(entry, durability, within, |version| reporter.acknowledged(version)).await;
             reporter.decided(outcome.inspect_err(|_| leasing.evict(branch)));
@@ -340,30 +310,20 @@ impl Member {
         progress.follow(Duration::MAX, written)
     }
 
-    /// Returns true if this node believes that it is the leader.
-    pub fn leads(&self) -> bool {
-        self.proposer.leads()
-    }
-
     /// Acquires a branch's write lease. Returns `None` if another node holds it for too long.
     pub fn lease(&self, branch: BranchId, timeout: Duration) -> Result<Option<Lease>, Status> {
-        if let Some(lease) = self.leasing.try_acquire(branch) {
+        if let Some(lease) = self.admin.leasing.try_acquire(branch) {
             return Ok(Some(lease));
         }
-        let leasing = self.leasing.clone();
-        wait(&self.handle, async move { leasing.acquire(branch, timeout).await }).map_err(unavailable)?
+        let leasing = self.admin.leasing.clone();
+        wait(&self.admin.handle, async move { leasing.acquire(branch, timeout).await }).map_err(unavailable)?
     }
 
     /// Returns the leader's committed version, confirmed by a quorum.
     pub fn leader_head(&self, within: Duration) -> Result<Version, StoreError> {
         let proposer = self.proposer.clone();
         let ask = async move { tokio::time::timeout(within, proposer.leader_head(true)).await };
-        let response = wait(&self.handle, ask)?.map_err(|_| cluster_error("the request timed out"))?;
+        let response = wait(&self.admin.handle, ask)?.map_err(|_| cluster_error("the request timed out"))?;
         response.map(|head| Version(head.version)).map_err(|status| cluster_error(status.message()))
-    }
-
-    /// Returns the cluster's members, ordered by id.
-    pub fn nodes(&self) -> Vec<MemberState> {
-        self.proposer.nodes()
     }
 }

@@ -32,7 +32,7 @@ use crate::location::Location;
 use crate::runtime::{BackgroundRuntime, wait};
 use crate::storage::state_machine::referenced_version;
 use crate::transport::tls::{Tls, tls_hint};
-use crate::transport::{FeedMessage, FollowRequest, Identified, Peer, identify};
+use crate::transport::{FeedMessage, FollowRequest, Identified, Peer, identify, unavailable};
 
 /// How long a reader tolerates a replica that makes no progress.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,7 +59,7 @@ const SILENT: &str = "no node is sending data";
 /// `Cluster` if no node responds or the replica cannot catch up. Also fails if the TLS files or the
 /// local store cannot be opened.
 pub fn open_read_replica(location: &Location, key: &KeyChoice, with_history: bool) -> Result<Arc<Store>, StoreError> {
-    let runtime = BackgroundRuntime::start(2).map_err(cluster_error)?;
+    let runtime = BackgroundRuntime::start(2)?;
     let tls = location.tls()?;
     let tls_hint = tls_hint(tls.as_deref());
     let endpoints: Vec<Endpoint> = location.addresses.iter().map(|address| (address.clone(), tls.clone())).collect();
@@ -302,7 +302,8 @@ async fn replicate(store: Weak<Store>, nodes: Arc<Upstreams>, with_history: bool
                 if seen.replace(progress) != Some(progress) {
                     *nodes.last_contact.lock() = (Instant::now(), None);
                 }
-                let silent = "the process that updates it makes no progress: stop that process, or use another cache=";
+                let silent =
+                    "the process that updates it makes no progress: stop that process, or use another cache_dir";
                 nodes.last_contact.lock().1.get_or_insert_with(|| Status::unavailable(silent));
                 None
             }
@@ -380,10 +381,6 @@ struct ReplicaWriter {
     incoming: Option<IncomingCheckpoint>,
     /// The version last saved in the replica's state file.
     saved: Version,
-}
-
-fn unavailable(error: impl Into<StoreError>) -> Status {
-    Status::unavailable(error.into().to_string())
 }
 
 impl ReplicaWriter {

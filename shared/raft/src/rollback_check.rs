@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use maniac_log::ReplicaState;
 use maniac_store::{Store, StoreError};
 
-use crate::config::{Config, cluster_error, misconfigured};
+use crate::config::{Config, misconfigured};
 use crate::membership;
 use crate::node_file::NodeFile;
 use crate::runtime::{BackgroundRuntime, wait};
@@ -44,7 +44,7 @@ pub fn check_not_rolled_back(store: &Store, config: &Config) -> Result<(), Store
         let peers = peers.clone();
         async move { peers.at(other, &address)?.nodes(TIMEOUT).await }
     });
-    let responses = wait(BackgroundRuntime::start(1).map_err(cluster_error)?.handle(), join_all(requests))?;
+    let responses = wait(BackgroundRuntime::start(1)?.handle(), join_all(requests))?;
     for status in responses.iter().filter_map(|response| response.as_ref().err()) {
         tracing::debug!(error = status.message(), "rollback check skips an unreachable member");
     }

@@ -1,7 +1,6 @@
 //! Private Tokio runtimes, so that this crate works in any host process.
 
 use std::future::Future;
-use std::io;
 use std::sync::mpsc;
 
 use maniac_store::StoreError;
@@ -9,15 +8,15 @@ use tokio::runtime::{Handle, Runtime};
 
 use crate::config::cluster_error;
 
-pub fn new_runtime(count: usize) -> io::Result<Runtime> {
-    maniac_remote::new_runtime("maniac-raft", count)
+pub fn new_runtime(count: usize) -> Result<Runtime, StoreError> {
+    maniac_remote::new_runtime("maniac-raft", count).map_err(cluster_error)
 }
 
 /// A runtime that shuts down without blocking, so it can be dropped on one of its own threads.
 pub struct BackgroundRuntime(Option<Runtime>);
 
 impl BackgroundRuntime {
-    pub fn start(count: usize) -> io::Result<BackgroundRuntime> {
+    pub fn start(count: usize) -> Result<BackgroundRuntime, StoreError> {
         new_runtime(count).map(|runtime| BackgroundRuntime(Some(runtime)))
     }
 

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::BranchId;
-use maniac_store::{Lease, Store};
+use maniac_store::Lease;
 use tonic::Status;
 
 use super::commit_error::{NO_LEADER, NO_QUORUM};
 use super::proposer::Proposer;
-use super::reachability::Reachability;
 use super::{KEEPALIVE_INTERVAL, PEER_TIMEOUT};
 use crate::health::MAX_WRITER_LAG;
 use crate::leader::lease::{LeaseGrant, Leases};
@@ -21,28 +20,26 @@ const SLICES_IN_QUEUE: u32 = 3;
 const LAGGING: &str = "this node is catching up with the leader";
 
 pub struct Leasing {
-    id: u64,
-    store: Arc<Store>,
-    proposer: Proposer,
-    reachability: Arc<Reachability>,
+    proposer: Arc<Proposer>,
     /// The leases that this node grants while it leads.
     leases: Leases,
     cache: Arc<LeaseCache>,
 }
 
 impl Leasing {
-    pub fn new(id: u64, store: Arc<Store>, proposer: Proposer, reachability: Arc<Reachability>) -> Leasing {
-        Leasing { id, store, proposer, reachability, leases: Leases::default(), cache: Arc::default() }
+    pub fn new(proposer: Arc<Proposer>) -> Leasing {
+        Leasing { proposer, leases: Leases::default(), cache: Arc::default() }
     }
 
     /// Acquires a lease without waiting: one that this node has kept, or a free one on the leader.
     pub fn try_acquire(&self, branch: BranchId) -> Option<Lease> {
         let leads = self.proposer.leads();
         // A leader that has removed itself stays in office briefly.
-        if leads && !(self.proposer.check_member().is_ok() && self.proposer.proposals().has_quorum()) {
+        if leads && !(self.proposer.check_member().is_ok() && self.proposer.proposals.has_quorum()) {
             return None;
         }
-        self.cache.get(branch, self.proposer.term()).or_else(|| leads.then(|| self.leases.try_take(branch, self.id))?)
+        let cached = self.cache.get(branch, self.proposer.term());
+        cached.or_else(|| leads.then(|| self.leases.try_take(branch, self.proposer.id))?)
     }
 
     /// Acquires a lease, and waits for the entries of its earlier holders. Returns `None` if another
@@ -52,15 +49,15 @@ impl Leasing {
         if let Some(lease) = self.try_acquire(branch) {
             return Ok(Some(lease));
         }
-        let (term, slice, health) =
-            (self.proposer.term(), time_slice(self.reachability.round_trip()), self.proposer.health());
+        let Proposer { id, store, health, reachability, .. } = &*self.proposer;
+        let (term, slice) = (self.proposer.term(), time_slice(reachability.round_trip()));
         let timeout = busy_timeout.max(slice * SLICES_IN_QUEUE);
         let granted = match self.proposer.leader().ok_or_else(|| Status::unavailable(NO_LEADER))? {
-            (leader, _) if leader == self.id => self.grant(branch, leader, timeout).await?,
+            (leader, _) if leader == *id => self.grant(branch, leader, timeout).await?,
             _ if health.is_lagging(term) => return Err(Status::unavailable(LAGGING)),
             (leader, address) => {
-                let peer = self.proposer.peers().at(leader, &address)?;
-                let request = self.proposer.while_leads(leader, peer.lease(branch, Some(self.id), timeout));
+                let peer = self.proposer.peers.at(leader, &address)?;
+                let request = self.proposer.while_leads(leader, peer.lease(branch, Some(*id), timeout));
                 // If the leader seems to be down, do not wait longer than SQLite's busy handler allows.
                 let limit = if self.proposer.is_in_contact_with(leader) { Duration::MAX } else { busy_timeout };
                 let silent = |_| Status::unavailable(format!("node {leader} is not responding at {address}"));
@@ -73,7 +70,7 @@ impl Leasing {
             health.record_lag(term, grant.written);
             return Err(Status::unavailable(LAGGING));
         }
-        Ok(Some(self.cache.insert(self.store.clone(), (branch, term), grant, slice)))
+        Ok(Some(self.cache.insert(store.clone(), (branch, term), grant, slice)))
     }
 
     /// Makes the next writer ask the leader again, after a commit has failed.
@@ -85,11 +82,11 @@ impl Leasing {
     pub async fn grant(&self, branch: BranchId, node: u64, timeout: Duration) -> Result<Option<LeaseGrant>, Status> {
         let refusal = match () {
             () if !self.proposer.leads() => NO_LEADER,
-            () if !self.proposer.proposals().has_quorum() => NO_QUORUM,
+            () if !self.proposer.proposals.has_quorum() => NO_QUORUM,
             () if self.proposer.has_lost_contact_with(node) => {
                 "the leader cannot reach this node: check its address and its firewall"
             }
-            () => match self.leases.take(&self.store, branch, node, timeout).await {
+            () => match self.leases.take(&self.proposer.store, branch, node, timeout).await {
                 granted if self.proposer.leads() => return Ok(granted),
                 _ => NO_LEADER,
             },
@@ -101,8 +98,10 @@ impl Leasing {
     /// predate the grant, so it counts only after a new probe.
     pub async fn holder_lost(&self, node: u64) {
         let granted_at = Instant::now();
-        let is_cut_off =
-            || granted_at.elapsed() > KEEPALIVE_INTERVAL + PEER_TIMEOUT && self.reachability.is_unreachable_from(node);
+        let is_cut_off = || {
+            granted_at.elapsed() > KEEPALIVE_INTERVAL + PEER_TIMEOUT
+                && self.proposer.reachability.is_unreachable_from(node)
+        };
         loop {
             tokio::time::sleep(KEEPALIVE_INTERVAL).await;
             if self.proposer.has_lost_contact_with(node) || is_cut_off() {
@@ -113,6 +112,7 @@ impl Leasing {
 
     /// Lets the open transactions of all nodes finish, and admits no others while the result is held.
     pub async fn drain(&self) -> Lease {
-        self.leases.drain(MAX_WRITER_LAG + time_slice(self.reachability.round_trip()) * SLICES_IN_QUEUE).await
+        let slice = time_slice(self.proposer.reachability.round_trip());
+        self.leases.drain(MAX_WRITER_LAG + slice * SLICES_IN_QUEUE).await
     }
 }

@@ -29,6 +29,7 @@ use crate::storage::state_machine::SnapshotData;
 
 type Answers<'s> = BoxStream<'s, Result<AppendResult<Config>, RPCError<Config>>>;
 
+#[derive(Clone)]
 pub struct Network {
     pub node: Arc<Node>,
     pub peers: Peers,
@@ -38,11 +39,9 @@ pub struct Network {
 
 /// The connection to one node. An invalid address makes the node appear unreachable.
 pub struct Link {
-    node: Arc<Node>,
+    network: Network,
     to: u64,
     peer: Result<Peer, Status>,
-    pace: Arc<BatchPacer>,
-    reachability: Arc<Reachability>,
     is_remote: bool,
     pipeline: Option<Pipeline>,
 }
@@ -51,15 +50,8 @@ impl RaftNetworkFactory<Config> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, to: u64, address: &Address) -> Link {
-        Link {
-            node: self.node.clone(),
-            to,
-            pace: self.pace.clone(),
-            peer: self.peers.at(to, &address.0),
-            reachability: self.reachability.clone(),
-            is_remote: !is_local(&address.0),
-            pipeline: None,
-        }
+        let peer = self.peers.at(to, &address.0);
+        Link { network: self.clone(), to, peer, is_remote: !is_local(&address.0), pipeline: None }
     }
 
     async fn new_heartbeat_client(&mut self, to: u64, address: &Address) -> Link {
@@ -104,13 +96,12 @@ impl RaftNetworkV2<Config> for Link {
         S: Stream<Item = AppendEntriesRequest<Config>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            if self.reachability.is_isolated() {
+            if self.network.reachability.is_isolated() {
                 return Err(failed(self.to, &Status::unavailable(NO_QUORUM)));
             }
             if !self.pipeline.as_ref().is_some_and(Pipeline::is_idle) {
-                let peer = self.peer()?.clone();
-                self.pipeline =
-                    Some(Pipeline::new(self.node.clone(), (self.to, peer), self.pace.clone(), self.is_remote));
+                let (peer, Network { node, pace, .. }) = (self.peer()?.clone(), &self.network);
+                self.pipeline = Some(Pipeline::new(node.clone(), (self.to, peer), pace.clone(), self.is_remote));
             }
             let to = self.to;
             let responses =
@@ -153,12 +144,12 @@ impl RaftNetworkV2<Config> for Link {
     ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
         let peer = self.peer()?;
         let version = snapshot.meta.last_log_id.next_index();
-        if self.node.is_outdated(version) {
+        if self.network.node.is_outdated(version) {
             return Err(failed(self.to, &Status::unavailable("a newer checkpoint is about to be made")).into());
         }
         tracing::debug!(to = self.to, version, "sending snapshot");
         let header = SnapshotHeader::new(&vote, &snapshot.meta, snapshot.snapshot.is_none());
-        let sent = std::pin::pin!(snapshot::send(peer, self.node.store.clone(), header, snapshot.snapshot));
+        let sent = std::pin::pin!(snapshot::send(peer, self.network.node.store.clone(), header, snapshot.snapshot));
         match select(sent, std::pin::pin!(cancel)).await {
             Either::Left((response, _)) => {
                 let response =

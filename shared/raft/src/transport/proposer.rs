@@ -32,27 +32,25 @@ use crate::storage::state_machine::referenced_version;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-#[derive(Clone)]
-pub struct Proposer(Arc<Shared>);
-
-struct Shared {
-    id: u64,
-    store: Arc<Store>,
-    node: Arc<Node>,
-    raft: Raft,
-    proposals: Arc<Proposals<TokioRuntime>>,
-    health: Health,
-    election_hold: ElectionHold,
+/// A running node's Raft instance, with what its tasks know about the other nodes.
+pub struct Proposer {
+    pub id: u64,
+    pub store: Arc<Store>,
+    pub node: Arc<Node>,
+    pub raft: Raft,
+    pub proposals: Arc<Proposals<TokioRuntime>>,
+    pub health: Health,
+    pub election_hold: ElectionHold,
     /// The time of the last AppendEntries request from a leader.
     last_contact: Mutex<Instant>,
-    reachability: Arc<Reachability>,
-    peers: Peers,
+    pub reachability: Arc<Reachability>,
+    pub peers: Peers,
 }
 
 impl Proposer {
     pub fn new(id: u64, node: Arc<Node>, raft: Raft, peers: Peers, reachability: Arc<Reachability>) -> Proposer {
         let (store, proposals) = (node.store.clone(), Proposals::new(node.clone(), raft.clone()));
-        Proposer(Arc::new(Shared {
+        Proposer {
             health: Health::new(store.clone()),
             reachability,
             id,
@@ -63,17 +61,13 @@ impl Proposer {
             election_hold: ElectionHold::default(),
             last_contact: Mutex::new(Instant::now()),
             peers,
-        }))
-    }
-
-    pub fn proposals(&self) -> &Proposals<TokioRuntime> {
-        &self.0.proposals
+        }
     }
 
     /// Commits an entry through the current leader, retrying until the timeout. An entry that is
     /// bound to a term fails once that term is over. See also `Proposals::propose`.
     pub async fn commit(
-        &self,
+        self: &Arc<Self>,
         entry: EntryCopy,
         mut durability: Durability,
         within: Duration,
@@ -113,19 +107,19 @@ impl Proposer {
     }
 
     async fn propose_to_leader(
-        &self,
+        self: &Arc<Self>,
         entry: &EntryCopy,
         durability: Durability,
         on_acknowledged: impl Fn(Version),
     ) -> Result<Option<Version>, Status> {
         let Some((leader, address)) = self.leader() else { return Ok(None) };
-        if leader == self.0.id {
+        if leader == self.id {
             return self.commit_as_leader(entry.clone(), durability, on_acknowledged).await;
         }
         // The writer continues only after the entry is replicated back to this node, so the leader
         // must not delay it.
         let durability = if durability == Durability::Off { Durability::Normal } else { durability };
-        self.while_leads(leader, self.0.peers.at(leader, &address)?.propose(entry, durability, on_acknowledged)).await
+        self.while_leads(leader, self.peers.at(leader, &address)?.propose(entry, durability, on_acknowledged)).await
     }
 
     /// Awaits a leader's response, but fails as soon as another leader is elected. A frozen leader
@@ -135,7 +129,7 @@ impl Proposer {
         leader: u64,
         response: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let mut metrics = self.0.raft.server_metrics();
+        let mut metrics = self.raft.server_metrics();
         let deposed = async {
             let stays = |now: Option<u64>| now.is_none_or(|now| now == leader);
             while stays(metrics.borrow_watched().current_leader) && metrics.changed().await.is_ok() {}
@@ -149,42 +143,38 @@ impl Proposer {
         }
     }
 
-    pub fn election_hold(&self) -> &ElectionHold {
-        &self.0.election_hold
-    }
-
     pub fn record_leader_contact(&self) {
-        *self.0.last_contact.lock() = Instant::now();
+        *self.last_contact.lock() = Instant::now();
     }
 
     /// Probes the links to the other nodes until this one stops. See `Reachability::probe`.
-    pub async fn probe_links(self, transfer: impl Fn(u64)) {
-        self.0.reachability.probe(&self.0.peers, || self.nodes(), transfer).await;
+    pub async fn probe_links(self: Arc<Self>, transfer: impl Fn(u64)) {
+        self.reachability.probe(&self.peers, || self.nodes(), transfer).await;
     }
 
     /// Returns true if this leader's heartbeats reach a quorum, but not node `id`. That node cannot
     /// complete a commit, and would only keep the lease from the others.
     pub fn has_lost_contact_with(&self, id: u64) -> bool {
-        self.nodes().iter().any(|node| node.id == id && !self.0.reachability.is_live(node))
-            && self.0.proposals.has_quorum()
-            && !self.0.election_hold.is_active()
+        self.nodes().iter().any(|node| node.id == id && !self.reachability.is_live(node))
+            && self.proposals.has_quorum()
+            && !self.election_hold.is_active()
     }
 
     /// Returns true if this node is the leader and node `id` is not a member.
     pub fn is_non_member(&self, id: u64) -> bool {
-        let metrics = self.0.raft.metrics();
+        let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.current_leader == Some(self.0.id) && metrics.membership_config.membership().get_node(&id).is_none()
+        metrics.current_leader == Some(self.id) && metrics.membership_config.membership().get_node(&id).is_none()
     }
 
     /// Fails if this node is not in its own membership.
     pub fn check_member(&self) -> Result<(), Status> {
-        let members = self.0.raft.metrics().borrow_watched().membership_config.clone();
-        members.get_node(&self.0.id).map(drop).ok_or_else(|| not_a_member(self.0.id))
+        let members = self.raft.metrics().borrow_watched().membership_config.clone();
+        members.get_node(&self.id).map(drop).ok_or_else(|| not_a_member(self.id))
     }
 
     pub fn leader(&self) -> Option<(u64, String)> {
-        let metrics = self.0.raft.metrics();
+        let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader?;
         let address = metrics.membership_config.membership().get_node(&leader).cloned();
@@ -193,18 +183,16 @@ impl Proposer {
 
     /// Returns true if this node believes that it is the leader.
     pub fn leads(&self) -> bool {
-        self.0.raft.metrics().borrow_watched().current_leader == Some(self.0.id)
+        self.raft.metrics().borrow_watched().current_leader == Some(self.id)
     }
 
     /// Returns the current leader's committed version, optionally confirmed by a quorum.
     pub async fn leader_head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
         self.check_member()?;
         let (leader, address) = self.leader().ok_or_else(|| Status::unavailable(NO_LEADER))?;
-        match leader == self.0.id {
+        match leader == self.id {
             true => self.head(confirmed).await,
-            false => {
-                self.while_leads(leader, self.0.peers.at(leader, &address)?.head(confirmed, REQUEST_TIMEOUT)).await
-            }
+            false => self.while_leads(leader, self.peers.at(leader, &address)?.head(confirmed, REQUEST_TIMEOUT)).await,
         }
     }
 
@@ -212,12 +200,12 @@ impl Proposer {
     /// the leader lease. A confirmed read also waits for entries that were acknowledged early.
     pub async fn head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
         let policy = if confirmed { ReadPolicy::ReadIndex } else { ReadPolicy::LeaseRead };
-        let acknowledged = self.0.node.appender.acknowledged();
-        let read = self.0.raft.get_read_linearizer(policy).await;
+        let acknowledged = self.node.appender.acknowledged();
+        let read = self.raft.get_read_linearizer(policy).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
         let committed = version(read.read_log_id().index());
         if confirmed && acknowledged > committed {
-            let wait = self.0.raft.wait(Some(REQUEST_TIMEOUT));
+            let wait = self.raft.wait(Some(REQUEST_TIMEOUT));
             let applied = wait.applied_index_at_least(Some(acknowledged.0 - 1), "early acknowledgements").await;
             return applied
                 .map(|_| HeadResponse { version: acknowledged.0 })
@@ -228,35 +216,27 @@ impl Proposer {
 
     /// Returns true if this follower's links with its leader seem to work in both directions.
     pub fn is_in_contact_with(&self, leader: u64) -> bool {
-        self.0.last_contact.lock().elapsed() < Duration::from_millis(self.0.raft.config().election_timeout_max)
-            && !self.0.reachability.is_unreachable(leader)
+        self.last_contact.lock().elapsed() < Duration::from_millis(self.raft.config().election_timeout_max)
+            && !self.reachability.is_unreachable(leader)
     }
 
     /// Waits until this node's log reaches `version`. Returns false after the deadline.
     pub async fn receives(&self, version: Version, deadline: Instant) -> bool {
-        let mut received = self.0.node.appender.received.subscribe();
-        let arrived = received.wait_for(|_| self.0.store.last_written() >= version);
+        let mut received = self.node.appender.received.subscribe();
+        let arrived = received.wait_for(|_| self.store.last_written() >= version);
         tokio::time::timeout_at(deadline.into(), arrived).await.is_ok()
     }
 
     pub fn term(&self) -> u64 {
-        self.0.raft.metrics().borrow_watched().current_term
-    }
-
-    pub fn peers(&self) -> &Peers {
-        &self.0.peers
-    }
-
-    pub fn health(&self) -> &Health {
-        &self.0.health
+        self.raft.metrics().borrow_watched().current_term
     }
 
     /// Returns the cluster's members, ordered by id.
     pub fn nodes(&self) -> Vec<MemberState> {
-        let metrics = self.0.raft.metrics().borrow_watched().clone();
+        let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
         let state = |(id, Address(address)): (&u64, &Address)| {
-            let is_here = *id == self.0.id;
+            let is_here = *id == self.id;
             let matched = metrics.replication.as_ref().and_then(|matched| matched.get(id)?.as_ref());
             let last_contact = metrics.heartbeat.as_ref().and_then(|last_contact| last_contact.get(id)?.as_ref());
             let role = match () {
@@ -267,24 +247,22 @@ impl Proposer {
             let silence = match () {
                 () if is_here => None,
                 () if metrics.current_leader == Some(*id) => {
-                    Some(self.0.last_contact.lock().elapsed().max(self.0.reachability.cut_off_for()))
+                    Some(self.last_contact.lock().elapsed().max(self.reachability.cut_off_for()))
                 }
                 () => last_contact.map(|last_contact| last_contact.elapsed()),
             };
-            let report = is_here.then(|| self.0.health.report.lock());
+            let report = is_here.then(|| self.health.report.lock());
             MemberState {
-                problem: report
-                    .as_ref()
-                    .map_or_else(|| self.0.reachability.probe_error(*id), |report| report.problem()),
+                problem: report.as_ref().map_or_else(|| self.reachability.probe_error(*id), |report| report.problem()),
                 certificate_expiry: report.and_then(|report| report.certificate_expiry),
                 id: *id,
                 address: address.clone(),
                 role: role.into(),
                 is_here,
                 term: metrics.current_term,
-                version: if is_here { Some(self.0.store.head().0) } else { matched.map(|matched| matched.index + 1) },
+                version: if is_here { Some(self.store.head().0) } else { matched.map(|matched| matched.index + 1) },
                 silent_ms: silence.map(|silence| silence.as_millis() as u64),
-                is_unreachable: self.0.reachability.is_unreachable(*id),
+                is_unreachable: self.reachability.is_unreachable(*id),
             }
         };
         membership.nodes().map(state).collect()
@@ -293,28 +271,24 @@ impl Proposer {
     /// Checks that every node has, or will receive, a version of a branch. A node that started from
     /// a snapshot lacks earlier history.
     async fn check_on_all_nodes(&self, branch: BranchId, at: Version) -> Result<(), Status> {
-        let has_tag = self
-            .0
-            .store
-            .refs()
-            .tags()
-            .is_ok_and(|tags| tags.iter().any(|tag| (tag.branch, tag.version) == (branch, at)));
-        if has_tag || self.0.store.branch_head(branch).is_ok_and(|head| head <= at) {
+        let has_tag =
+            self.store.refs().tags().is_ok_and(|tags| tags.iter().any(|tag| (tag.branch, tag.version) == (branch, at)));
+        if has_tag || self.store.branch_head(branch).is_ok_and(|head| head <= at) {
             return Ok(());
         }
-        let metrics = self.0.raft.metrics().borrow_watched().clone();
+        let metrics = self.raft.metrics().borrow_watched().clone();
         let purged = metrics.purged.next_index();
         // A version of the current term was replicated by this leader.
-        let is_new = self.0.store.cluster_node().term_of(at).is_ok_and(|term| term == Some(Term(metrics.current_term)));
+        let is_new = self.store.cluster_node().term_of(at).is_ok_and(|term| term == Some(Term(metrics.current_term)));
         // A node may have pruned a version that is outside the retention.
-        let is_retained = self.0.store.refs().retains(branch, at).unwrap_or(false);
+        let is_retained = self.store.refs().retains(branch, at).unwrap_or(false);
         for MemberState { id, address, is_here, version, .. } in self.nodes() {
             let is_behind = version.is_some_and(|version| version <= at.0);
             let has = match () {
                 () if is_here => self.has_version(branch, at).await,
                 // The node will receive the version with the log.
                 () if is_new && is_behind && version >= Some(purged) => continue,
-                () => self.0.peers.at(id, &address)?.has_version(branch, at, REQUEST_TIMEOUT / 2).await,
+                () => self.peers.at(id, &address)?.has_version(branch, at, REQUEST_TIMEOUT / 2).await,
             };
             let (code, reason) = match has {
                 // A lagging node may receive the version soon, so the caller can retry.
@@ -333,7 +307,7 @@ impl Proposer {
 
     /// Fails unless this node has a branch at a version.
     pub async fn has_version(&self, branch: BranchId, at: Version) -> Result<Empty, Status> {
-        let store = self.0.store.clone();
+        let store = self.store.clone();
         let has =
             tokio::task::spawn_blocking(move || store.refs().has_version(branch, at)).await.map_err(unavailable)?;
         let has = has.map_err(unavailable)?;
@@ -342,7 +316,7 @@ impl Proposer {
 
     /// Commits an entry. Returns `None` if this node is not the leader.
     pub async fn commit_as_leader(
-        &self,
+        self: &Arc<Self>,
         entry: EntryCopy,
         durability: Durability,
         on_acknowledged: impl Fn(Version),
@@ -355,13 +329,13 @@ impl Proposer {
         if entry.bytes().len() > LARGE_ENTRY {
             let others = self.nodes().into_iter().filter(|node| !node.is_here);
             let (peers, this): (Vec<_>, _) =
-                (others.filter_map(|node| self.0.peers.at(node.id, &node.address).ok()).collect(), self.clone());
+                (others.filter_map(|node| self.peers.at(node.id, &node.address).ok()).collect(), self.clone());
             hold.spawn(async move {
                 while this.leads() {
-                    this.election_hold().signal(&peers).await;
+                    this.election_hold.signal(&peers).await;
                 }
             });
         }
-        self.0.proposals.propose(entry, durability, on_acknowledged).await.map_err(Status::unavailable)
+        self.proposals.propose(entry, durability, on_acknowledged).await.map_err(Status::unavailable)
     }
 }

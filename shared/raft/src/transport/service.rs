@@ -70,7 +70,7 @@ struct Handler {
     cluster_header: String,
     node: Arc<Node>,
     raft: Raft,
-    proposer: Proposer,
+    proposer: Arc<Proposer>,
     leasing: Arc<Leasing>,
     pace: Arc<BatchPacer>,
     apply_change: ApplyChange,
@@ -80,14 +80,12 @@ struct Handler {
 
 impl Service {
     pub fn new(
-        id: u64,
-        node: Arc<Node>,
-        raft: Raft,
-        proposer: Proposer,
+        proposer: Arc<Proposer>,
         leasing: Arc<Leasing>,
         pace: Arc<BatchPacer>,
         apply_change: ApplyChange,
     ) -> Service {
+        let (id, node, raft) = (proposer.id, proposer.node.clone(), proposer.raft.clone());
         let cluster = node.state().cluster;
         let handler = Arc::new(Handler {
             id,
@@ -220,7 +218,7 @@ impl node_server::Node for Handler {
     }
 
     async fn hold(self: Arc<Self>, _: Request<Empty>) -> Reply<Empty> {
-        self.proposer.election_hold().renew();
+        self.proposer.election_hold.renew();
         Ok(Response::new(Empty {}))
     }
 
@@ -334,7 +332,7 @@ impl Handler {
         let is_transfer = request.transfer;
         let request = request.validate(self.raft.metrics().borrow_watched().current_leader)?;
         self.check_term(request.vote.leader_id.term)?;
-        if self.proposer.election_hold().is_active() && !is_transfer {
+        if self.proposer.election_hold.is_active() && !is_transfer {
             return Err(Status::unavailable("the leader is replicating a large entry"));
         }
         Ok(request)
