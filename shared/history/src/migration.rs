@@ -102,12 +102,13 @@ pub struct Record {
 }
 
 impl Record {
-    /// Returns the migrations of all branches.
+    /// Returns the migrations of all branches. Fails with `MigrationRecord` if a record is invalid.
     pub fn all(store: &Arc<Store>) -> Result<Vec<Record>, HistoryError> {
         store.refs().all_branches()?.iter().filter_map(|branch| Record::of_branch(store, branch).transpose()).collect()
     }
 
-    /// Returns `None` if `source` has no such migration, or its creation was interrupted.
+    /// Returns `None` if `source` has no such migration, or its creation was interrupted. Fails
+    /// with `MigrationRecord` if the record is invalid.
     pub fn read(store: &Arc<Store>, source: BranchId, name: &str) -> Result<Option<Record>, HistoryError> {
         let branch = find_branch(store, &Role::State.branch(source, name))?;
         branch.map_or(Ok(None), |branch| Record::of_branch(store, &branch))
@@ -184,7 +185,8 @@ impl Record {
         Ok(self.source_head()?.merge_of(&migrated))
     }
 
-    /// Returns the newest snapshot of the source that `migrated` includes.
+    /// Returns the newest snapshot of the source that `migrated` includes. Fails with
+    /// `MigrationBase` if the work branch was merged, or that version has been pruned.
     pub fn replayed(&self, migrated: &Snapshot) -> Result<Snapshot, HistoryError> {
         let bases = migrated.merge_bases(&self.source_head()?)?;
         if bases.newest.branch() == migrated.branch() || !bases.pruned.is_empty() {
@@ -194,7 +196,7 @@ impl Record {
     }
 }
 
-/// Returns the branch with this name, if there is one.
+/// Returns the branch with this name, if there is one. Fails with `Store` if the log is unreadable.
 pub fn find_branch(store: &Arc<Store>, name: &str) -> Result<Option<Branch>, HistoryError> {
     match store.refs().branch(name) {
         Err(StoreError::NoSuchBranch { .. }) => Ok(None),

@@ -27,7 +27,7 @@ impl Pieces {
         }
     }
 
-    /// Returns the names of the changed tables.
+    /// Returns the names of the changed tables. Fails if the changeset is malformed.
     pub fn tables(&self) -> Result<Vec<&str>, ChangesetError> {
         let name = |item| if let Item::Table(header) = item { Some(Target::of(&header).table) } else { None };
         match self {

@@ -51,11 +51,13 @@ pub struct Encoding {
     pub time_unit: TimeUnit,
 }
 
-fn choose<T: Copy>(option: &str, text: &str, choices: [(&str, T); 3]) -> Result<T, HistoryError> {
-    let [first, second, third] = choices.map(|(name, _)| name);
-    let invalid = || format!("{option} must be '{first}', '{second}' or '{third}'; got '{text}'");
-    let found = choices.iter().find(|(name, _)| *name == text);
-    found.map(|(_, choice)| *choice).ok_or_else(|| HistoryError::BadEventOption(invalid()))
+/// Returns the value of an option that has one of several names.
+pub fn choose<T: Copy>(option: &str, text: &str, choices: &[(&str, T)]) -> Result<T, HistoryError> {
+    choices.iter().find(|(name, _)| *name == text).map(|(_, choice)| *choice).ok_or_else(|| {
+        let mut names = Vec::from_iter(choices.iter().map(|(name, _)| *name));
+        let (last, others) = (names.pop().unwrap_or_default(), names.join("', '"));
+        HistoryError::BadEventOption(format!("{option} must be '{others}' or '{last}'; got '{text}'"))
+    })
 }
 
 impl Encoding {
@@ -67,9 +69,9 @@ impl Encoding {
         time_unit: Option<&str>,
     ) -> Result<Encoding, HistoryError> {
         Ok(Encoding {
-            format: format.map_or(Ok(self.format), |text| choose("format", text, FORMATS))?,
-            on_mismatch: on_mismatch.map_or(Ok(self.on_mismatch), |text| choose("on_mismatch", text, POLICIES))?,
-            time_unit: time_unit.map_or(Ok(self.time_unit), |text| choose("time_unit", text, UNITS))?,
+            format: format.map_or(Ok(self.format), |text| choose("format", text, &FORMATS))?,
+            on_mismatch: on_mismatch.map_or(Ok(self.on_mismatch), |text| choose("on_mismatch", text, &POLICIES))?,
+            time_unit: time_unit.map_or(Ok(self.time_unit), |text| choose("time_unit", text, &UNITS))?,
         })
     }
 

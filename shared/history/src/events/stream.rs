@@ -8,7 +8,7 @@ use maniac_store::{Entry, Snapshot, StoreError};
 
 use super::changes::Changes;
 use super::envelope::{Event, Step};
-use super::format::Encoding;
+use super::format::{Encoding, choose};
 use super::position::{Origin, Position, StepId};
 use super::publication::Publication;
 use super::scan::State;
@@ -44,15 +44,9 @@ pub enum SnapshotMode {
 
 impl SnapshotMode {
     pub fn parse(text: &str) -> Result<SnapshotMode, HistoryError> {
-        match text {
-            "initial" => Ok(SnapshotMode::Initial),
-            "when_needed" => Ok(SnapshotMode::WhenNeeded),
-            "always" => Ok(SnapshotMode::Always),
-            "no_data" => Ok(SnapshotMode::NoData),
-            _ => Err(HistoryError::BadEventOption(format!(
-                "snapshot must be 'initial', 'when_needed', 'always' or 'no_data'; got '{text}'"
-            ))),
-        }
+        use SnapshotMode::{Always, Initial, NoData, WhenNeeded};
+        let modes = [("initial", Initial), ("when_needed", WhenNeeded), ("always", Always), ("no_data", NoData)];
+        choose("snapshot", text, &modes)
     }
 }
 
@@ -68,13 +62,8 @@ pub enum ReplaceBy {
 impl ReplaceBy {
     /// Only the format `stored` truncates by default, because Debezium's consumers do not read it.
     pub fn parse(text: Option<&str>, encoding: Encoding) -> Result<ReplaceBy, HistoryError> {
-        match text.unwrap_or(if encoding.is_typed() { "delete" } else { "truncate" }) {
-            "delete" => Ok(ReplaceBy::Delete),
-            "truncate" => Ok(ReplaceBy::Truncate),
-            text => {
-                Err(HistoryError::BadEventOption(format!("replace_by must be 'delete' or 'truncate'; got '{text}'")))
-            }
-        }
+        let text = text.unwrap_or(if encoding.is_typed() { "delete" } else { "truncate" });
+        choose("replace_by", text, &[("delete", ReplaceBy::Delete), ("truncate", ReplaceBy::Truncate)])
     }
 }
 
@@ -174,12 +163,8 @@ impl Events {
     }
 
     fn lost(&self, reason: &'static str) -> HistoryError {
-        let can_replace = self.replace_by == ReplaceBy::Truncate || reason == OTHER_ENCODING;
-        HistoryError::PositionLost {
-            version: self.version,
-            reason,
-            remedy: if can_replace { REPLACE } else { TRUNCATE },
-        }
+        let remedy = if self.replace_by == ReplaceBy::Truncate { REPLACE } else { TRUNCATE };
+        HistoryError::PositionLost { version: self.version, reason, remedy }
     }
 
     fn plan_replacement(&mut self) {
@@ -222,7 +207,8 @@ impl Events {
         if !self.encoding.continues(id.encoding) {
             replaces |= (self.mode, self.replace_by) == (SnapshotMode::WhenNeeded, ReplaceBy::Delete);
             if !replaces {
-                return Err(self.lost(OTHER_ENCODING));
+                let version = self.version;
+                return Err(HistoryError::PositionLost { version, reason: OTHER_ENCODING, remedy: REPLACE });
             }
             self.publication.encoding = id.encoding;
         }

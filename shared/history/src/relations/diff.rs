@@ -55,7 +55,7 @@ impl Point {
     /// # Errors
     /// `BadPoint` if the text cannot be interpreted. `Store` if the version is unavailable.
     pub fn snapshot(&self, store: &Arc<Store>, branch: BranchId) -> Result<Snapshot, HistoryError> {
-        let moment = match self {
+        let at = match self {
             Point::Version(version) => VersionRef::parse(&version.to_string())?,
             Point::Text(text) => match store.refs().all_branches()?.into_iter().find(|branch| branch.name == *text) {
                 Some(branch) => return Ok(store.newest_snapshot(branch.id)?.1),
@@ -64,11 +64,11 @@ impl Point {
                         Some(tag) => return Ok(store.snapshot(tag.branch, tag.version)?),
                         None => return Err(HistoryError::BadPoint { asked: name }),
                     },
-                    moment => moment.map_err(|_| HistoryError::BadPoint { asked: text.clone() })?,
+                    at => at.map_err(|_| HistoryError::BadPoint { asked: text.clone() })?,
                 },
             },
         };
-        let version = store.refs().resolve(branch, moment)?;
+        let version = store.refs().resolve(branch, at)?;
         Ok(store.snapshot(branch, version)?)
     }
 }

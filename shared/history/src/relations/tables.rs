@@ -46,8 +46,8 @@ fn columns(table: &Table) -> Vec<Row> {
     if by_rowid {
         rows.push(row(ROWID_COLUMN, Field::Integer(0), "INTEGER".into(), Field::Integer(1)));
     }
-    for (place, column) in table.selected_columns(Selection::Stored) {
-        let key = if by_rowid { 0 } else { table.key_position(place) };
+    for (index, column) in table.selected_columns(Selection::Stored) {
+        let key = if by_rowid { 0 } else { table.key_position(index) };
         let position = Field::Integer(rows.len() as i64);
         rows.push(row(&column.name, position, declared(column), Field::count(key)));
     }
