@@ -226,9 +226,7 @@ def access():
     url = dashboard(run)
     assert url.startswith("http://127.0.0.1:") and dashboard(run) == url
     status = lambda path="/", method="GET", **headers: request(url + path, method, headers).status
-    hosts = "localhost:1", "[::1]:1", "other.example", "localhost.other.example", ""
-    assert [status(Host=host) for host in hosts] == [200, 200, 421, 421, 421]
-    assert [status(method=method) for method in ("HEAD", "POST", "PUT", "DELETE", "OPTIONS")] == [200, 405, 405, 405, 405]
+    assert [status(method="HEAD"), status(method="POST"), status(Host="other.example")] == [200, 405, 421]
     assert status("/none") == status("/api/store?store=/") == 404
     assert "default-src 'none'" in request(url).headers["Content-Security-Policy"]
 
@@ -255,9 +253,7 @@ def access():
 
     run("CALL maniac_dashboard(stop := true)")
     url = dashboard(run, f", {token}, {tls}")
-    basic = lambda password: "Basic " + base64.b64encode(f"anyone:{password}".encode()).decode()
-    tried = ["", "Bearer ", f"Bearer {TOKEN}0", basic(""), basic(TOKEN), f"Bearer {TOKEN}"]
-    assert url.startswith("https:") and [status("/metrics", Authorization=one) for one in tried] == [401] * 4 + [200] * 2
+    assert url.startswith("https:") and [status("/metrics"), status("/metrics", **BEARER)] == [401, 200]
     assert [status(Host=host, **BEARER) for host in ("db.example", "other.example")] == [200, 421]
 
 

@@ -67,3 +67,44 @@ fn credential(authorization: &str) -> Option<String> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_needs_a_known_host_the_token_and_a_reading_method() {
+        let access = Access { token: Some("secret".into()), certificate: None };
+        let basic = |password: &str| format!("Basic {}", STANDARD.encode(format!("anyone:{password}")));
+        let (bearer, no_password, password) = (Some("Bearer secret"), basic(""), basic("secret"));
+        // A request is admitted as authenticated or not, or is refused with a status.
+        for (method, path, host, authorization, expected) in [
+            ("GET", "/", "localhost:1", bearer, Ok(true)),
+            ("GET", "/", "[::1]:1", bearer, Ok(true)),
+            ("GET", "/", "other.example", bearer, Err(421)),
+            ("GET", "/", "localhost.other.example", bearer, Err(421)),
+            ("GET", "/", "", bearer, Err(421)),
+            ("HEAD", "/", "localhost", bearer, Ok(true)),
+            ("POST", "/", "localhost", bearer, Err(405)),
+            ("PUT", "/", "localhost", bearer, Err(405)),
+            ("DELETE", "/", "localhost", bearer, Err(405)),
+            ("OPTIONS", "/", "localhost", bearer, Err(405)),
+            ("GET", "/", "localhost", None, Err(401)),
+            ("GET", "/", "localhost", Some(""), Err(401)),
+            ("GET", "/", "localhost", Some("Bearer "), Err(401)),
+            ("GET", "/", "localhost", Some("Bearer secret0"), Err(401)),
+            ("GET", "/", "localhost", Some(no_password.as_str()), Err(401)),
+            ("GET", "/", "localhost", Some(password.as_str()), Ok(true)),
+            ("GET", "/healthz", "localhost", None, Ok(false)),
+            ("GET", "/healthz", "localhost", Some("Bearer wrong"), Err(401)),
+        ] {
+            let mut request = http::Request::builder().method(method).uri(path).header(header::HOST, host);
+            if let Some(value) = authorization {
+                request = request.header(header::AUTHORIZATION, value);
+            }
+            let admitted = access.admit(&request.body(()).unwrap().into_parts().0);
+            let outcome = admitted.map(|request| request.is_authenticated).map_err(|refusal| refusal.parts().0);
+            assert_eq!(outcome, expected, "{method} {path} {host} {authorization:?}");
+        }
+    }
+}
