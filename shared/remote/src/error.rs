@@ -207,17 +207,21 @@ pub fn reason(error: &object_store::Error) -> String {
     }
 }
 
+/// Returns a URL without user, password and query, for messages.
+pub fn public_url(url: &str) -> String {
+    let scheme = url.find("://").map_or(0, |at| at + 3);
+    let rest = url[scheme..].rsplit('@').next().unwrap_or_default();
+    [&url[..scheme], rest.split('?').next().unwrap_or_default()].concat()
+}
+
 fn without_secrets(text: &str) -> String {
     // Only `Code` and `Message` are kept: other elements echo tokens and signed headers.
     let (words, answer) = text.split_at(text.find("<?xml").or(text.find("<Error")).unwrap_or(text.len()));
     let element = |name: &str| Some(answer.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
     let said = [element("Code"), element("Message")].into_iter().flatten().collect::<Vec<_>>().join(": ");
-    let word = |word: &str| match word.split_once("://") {
-        Some((scheme, rest)) => {
-            let after_password = rest.rsplit('@').next().unwrap_or_default();
-            format!("{scheme}://{}", after_password.split('?').next().unwrap_or_default())
-        }
-        None => word.split('?').next().unwrap_or_default().to_owned(),
+    let word = |word: &str| match word.contains("://") {
+        true => public_url(word),
+        false => word.split('?').next().unwrap_or_default().to_owned(),
     };
     words.split_whitespace().chain(said.split_whitespace()).map(word).collect::<Vec<_>>().join(" ")
 }

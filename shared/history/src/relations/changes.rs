@@ -76,13 +76,12 @@ impl Iterator for Changes {
             if let Some(unreadable) = self.unreadable.pop_front() {
                 return Some(Ok(unreadable));
             }
-            if let Some((version, time_ms, rows)) = &mut self.at {
-                let (version, time_ms) = (*version, *time_ms);
-                match rows.next() {
-                    Some(row) => return Some(row.map(|row| changed(version, time_ms, row))),
-                    None => self.at = None,
-                }
+            if let Some((version, time_ms, rows)) = &mut self.at
+                && let Some(row) = rows.next()
+            {
+                return Some(row.map(|row| changed(*version, *time_ms, row)));
             }
+            self.at = None;
             match self.reader.next_in_pieces()? {
                 Ok((entry, _)) if entry.version > self.to => return None,
                 Ok((entry, pieces)) => {

@@ -19,6 +19,7 @@ use super::{KEEPALIVE_INTERVAL, PEER_TIMEOUT};
 type Views = BTreeMap<u64, Vec<MemberState>>;
 
 /// The results of a node's last round of probes.
+#[derive(Default)]
 pub struct Reachability {
     /// A link that has been silent for this long has failed.
     max_silence: Duration,
@@ -37,14 +38,7 @@ pub struct Reachability {
 impl Reachability {
     pub fn new(max_election_timeout: Duration) -> Reachability {
         let max_silence = max_election_timeout.max(KEEPALIVE_INTERVAL + PEER_TIMEOUT);
-        Reachability {
-            max_silence,
-            unreachable: Mutex::default(),
-            one_way: Mutex::default(),
-            cut_off_at: Mutex::default(),
-            round_trips: Mutex::default(),
-            rounds_isolated: AtomicU64::new(0),
-        }
+        Reachability { max_silence, ..Reachability::default() }
     }
 
     /// Returns the round-trip time to the farthest node that answers.

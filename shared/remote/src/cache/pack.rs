@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::BufMut;
 use maniac_base::checksum;
 use maniac_disk::{Disk, File, Open};
 
 use crate::client::fetch::{Part, Target};
 use crate::client::seek_table::SeekTable;
 use crate::files::{checksum_of, ignore_missing};
-use crate::format::fields::{Fields, Put};
+use crate::format::fields::Fields;
 use crate::format::{Encoding, StoredPack};
 
 /// The unit of downloading and eviction, in bytes.
@@ -77,11 +78,11 @@ impl PartialPack {
         }
         disk.open(&data_path(path), Open::Replace)?.set_length(pack.length)?;
         let mut header = MAGIC.to_vec();
-        header.u32(format_of(pack.encoding));
-        header.u64(pack.length);
-        header.u64(pack.checksum);
+        header.put_u32_le(format_of(pack.encoding));
+        header.put_u64_le(pack.length);
+        header.put_u64_le(pack.checksum);
         let sum = checksum(&header);
-        header.u64(sum);
+        header.put_u64_le(sum);
         disk.open(&table_path(path), Open::Replace)?.write_all_at(&header, 0)?;
         PartialPack::open(disk, path)
     }

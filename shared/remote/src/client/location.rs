@@ -20,7 +20,7 @@ use url::Url;
 use crate::client::credentials::with_profile;
 use crate::client::runtime::install_tls_provider;
 use crate::client::transport::{Activity, Connector};
-use crate::error::{RemoteError, reason};
+use crate::error::{RemoteError, public_url, reason};
 
 /// The time for which `object_store` retries a request before it reports a failure.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -95,8 +95,8 @@ pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
 }
 
 fn parse_with(text: &str, json: &str, activity: Arc<Activity>) -> Result<RemoteLocation, RemoteError> {
-    let bad = |reason: &str| RemoteError::BadUrl { url: without_secrets(text), reason: reason.to_owned() };
-    let bad_options = |reason: String| RemoteError::BadOptions { url: without_secrets(text), reason };
+    let bad = |reason: &str| RemoteError::BadUrl { url: public_url(text), reason: reason.to_owned() };
+    let bad_options = |reason: String| RemoteError::BadOptions { url: public_url(text), reason };
     let mut options = object(json).map_err(bad_options)?;
     take_flag(&mut options, INTEGRITY_CHECK).map_err(bad_options)?;
     let public: Map<String, Value> = options
@@ -227,13 +227,6 @@ fn is_secret(name: &str, value: &str) -> bool {
     let names_a_key = name.ends_with("sse_kms_key_id") || name.ends_with("sse_bucket_key_enabled");
     let has_password = (name.ends_with("url") || name.ends_with("endpoint")) && value.contains('@');
     has_password || !names_a_key && SECRET.iter().any(|secret| name.contains(secret))
-}
-
-/// Returns a URL without user, password and query, for messages.
-fn without_secrets(url: &str) -> String {
-    let scheme = url.find("://").map_or(0, |at| at + 3);
-    let rest = url[scheme..].rsplit('@').next().unwrap_or_default();
-    [&url[..scheme], rest.split('?').next().unwrap_or_default()].concat()
 }
 
 const INTEGRITY_CHECK: &str = "integrity_check";

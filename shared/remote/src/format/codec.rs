@@ -1,9 +1,10 @@
 //! The encoding that roots and indexes share: magic, format number, log pieces and checksum.
 
+use bytes::BufMut;
 use maniac_base::{Version, checksum};
 use maniac_store::LogPiece;
 
-use super::fields::{Fields, Put};
+use super::fields::Fields;
 use super::objects::{Encoding, StoredPiece};
 
 /// The only format that this build reads and writes. Lower numbers precede Maniac 0.1.0.
@@ -48,7 +49,7 @@ pub fn open(bytes: &[u8], magic: [u8; 4]) -> Result<Fields<'_>, DecodeError> {
 
 pub fn with_checksum(mut out: Vec<u8>) -> Vec<u8> {
     let sum = checksum(&out);
-    out.u64(sum);
+    out.put_u64_le(sum);
     out
 }
 
@@ -60,11 +61,11 @@ pub fn encoding(fields: &mut Fields<'_>) -> Option<Encoding> {
 const PIECE: usize = 40;
 
 pub fn put_piece(out: &mut Vec<u8>, piece: &LogPiece) {
-    out.u64(piece.segment.0);
-    out.u64(piece.start);
-    out.u64(piece.end);
-    out.u64(piece.last.0);
-    out.u64(piece.time_ms as u64);
+    out.put_u64_le(piece.segment.0);
+    out.put_u64_le(piece.start);
+    out.put_u64_le(piece.end);
+    out.put_u64_le(piece.last.0);
+    out.put_u64_le(piece.time_ms as u64);
 }
 
 pub fn piece(fields: &mut Fields<'_>) -> Option<LogPiece> {
@@ -74,11 +75,11 @@ pub fn piece(fields: &mut Fields<'_>) -> Option<LogPiece> {
 }
 
 pub fn put_pieces(out: &mut Vec<u8>, pieces: &[StoredPiece]) {
-    out.u32(pieces.len() as u32);
+    out.put_u32_le(pieces.len() as u32);
     for stored in pieces {
         put_piece(out, &stored.piece);
-        out.u64(stored.checksum);
-        out.u64(stored.compressed_bytes.unwrap_or(0));
+        out.put_u64_le(stored.checksum);
+        out.put_u64_le(stored.compressed_bytes.unwrap_or(0));
         out.push(stored.encoding as u8);
     }
 }

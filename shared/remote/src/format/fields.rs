@@ -1,4 +1,4 @@
-//! Reads and writes fixed-width fields. Numbers are little-endian.
+//! Reads fixed-width fields. Numbers are little-endian.
 
 /// A cursor over untrusted bytes. Its methods return `None` if the input is too short.
 pub struct Fields<'a>(pub &'a [u8]);
@@ -31,26 +31,5 @@ impl<'a> Fields<'a> {
     pub fn count(&mut self, min_bytes: usize) -> Option<usize> {
         let count = self.u32()? as usize;
         (count.checked_mul(min_bytes)? <= self.0.len()).then_some(count)
-    }
-}
-
-/// Appends numbers.
-pub trait Put {
-    fn u32(&mut self, number: u32);
-    fn u64(&mut self, number: u64);
-    fn id(&mut self, id: u128);
-}
-
-impl Put for Vec<u8> {
-    fn u32(&mut self, number: u32) {
-        self.extend_from_slice(&number.to_le_bytes());
-    }
-
-    fn u64(&mut self, number: u64) {
-        self.extend_from_slice(&number.to_le_bytes());
-    }
-
-    fn id(&mut self, id: u128) {
-        self.extend_from_slice(&id.to_be_bytes());
     }
 }

@@ -1,9 +1,10 @@
 //! The index object, which lists the checkpoints, older log pieces and garbage of a bucket.
 
+use bytes::BufMut;
 use maniac_base::Version;
 
 use super::codec::{DecodeError, FORMAT, TRUNCATED, encoding, open, pieces, put_pieces, with_checksum};
-use super::fields::{Fields, Put};
+use super::fields::Fields;
 use super::objects::{Archive, StoredCheckpoint, StoredPack, StoredPiece};
 
 const INDEX: [u8; 4] = *b"MIDX";
@@ -32,38 +33,38 @@ impl Index {
     pub fn encode(&self, store: u128) -> Vec<u8> {
         let (checkpoints, pieces) = self.archived();
         let mut out = INDEX.to_vec();
-        out.u32(FORMAT);
-        out.id(store);
-        out.u32((self.checkpoints.len() - checkpoints) as u32);
+        out.put_u32_le(FORMAT);
+        out.put_u128(store);
+        out.put_u32_le((self.checkpoints.len() - checkpoints) as u32);
         for at in &self.checkpoints[checkpoints..] {
-            out.u64(at.version.0);
-            out.u64(at.time_ms as u64);
-            out.u64(at.segment.0);
-            out.u64(at.length);
-            out.u64(at.checksum);
-            out.u32(at.packs.len() as u32);
+            out.put_u64_le(at.version.0);
+            out.put_u64_le(at.time_ms as u64);
+            out.put_u64_le(at.segment.0);
+            out.put_u64_le(at.length);
+            out.put_u64_le(at.checksum);
+            out.put_u32_le(at.packs.len() as u32);
             for pack in &at.packs {
-                out.u32(pack.number);
-                out.u64(pack.length);
-                out.u64(pack.checksum);
-                out.u64(pack.mark);
+                out.put_u32_le(pack.number);
+                out.put_u64_le(pack.length);
+                out.put_u64_le(pack.checksum);
+                out.put_u64_le(pack.mark);
                 out.push(pack.encoding as u8);
             }
         }
         put_pieces(&mut out, &self.pieces[pieces..]);
-        out.u32(self.garbage.len() as u32);
+        out.put_u32_le(self.garbage.len() as u32);
         for (since_ms, name) in &self.garbage {
-            out.u64(*since_ms as u64);
-            out.u32(name.len() as u32);
+            out.put_u64_le(*since_ms as u64);
+            out.put_u32_le(name.len() as u32);
             out.extend_from_slice(name.as_bytes());
         }
-        out.u32(self.key.len() as u32);
+        out.put_u32_le(self.key.len() as u32);
         out.extend_from_slice(&self.key);
-        out.u32(self.archives.len() as u32);
+        out.put_u32_le(self.archives.len() as u32);
         for archive in &self.archives {
-            out.u64(archive.checksum);
-            out.u32(archive.checkpoints as u32);
-            out.u32(archive.pieces as u32);
+            out.put_u64_le(archive.checksum);
+            out.put_u32_le(archive.checkpoints as u32);
+            out.put_u32_le(archive.pieces as u32);
         }
         with_checksum(out)
     }

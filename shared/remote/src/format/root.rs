@@ -1,10 +1,11 @@
 //! The root, a bucket's only mutable object. Replacing it commits an upload.
 
+use bytes::BufMut;
 use maniac_base::Version;
 use maniac_store::{LogPiece, LogPosition};
 
 use super::codec::{DecodeError, FORMAT, TRUNCATED, open, piece, pieces, put_piece, put_pieces, with_checksum};
-use super::fields::{Fields, Put};
+use super::fields::Fields;
 use super::objects::StoredPiece;
 use super::seekable::{compress, decompress};
 
@@ -72,28 +73,28 @@ impl Root {
 
     pub fn encode(&self) -> Vec<u8> {
         let mut out = ROOT.to_vec();
-        out.u32(FORMAT);
-        out.id(self.store);
-        out.id(self.writer);
-        out.u64(self.number);
-        out.u64(self.written_ms as u64);
-        out.u64(self.end.version.0);
-        out.u64(self.end.segment.0);
-        out.u64(self.end.offset);
-        out.u64(self.time_ms as u64);
+        out.put_u32_le(FORMAT);
+        out.put_u128(self.store);
+        out.put_u128(self.writer);
+        out.put_u64_le(self.number);
+        out.put_u64_le(self.written_ms as u64);
+        out.put_u64_le(self.end.version.0);
+        out.put_u64_le(self.end.segment.0);
+        out.put_u64_le(self.end.offset);
+        out.put_u64_le(self.time_ms as u64);
         out.extend_from_slice(&self.last);
         let (number, checksum) = self.index.unwrap_or_default();
-        out.u64(number);
-        out.u64(checksum);
-        out.u32(self.key.len() as u32);
+        out.put_u64_le(number);
+        out.put_u64_le(checksum);
+        out.put_u32_le(self.key.len() as u32);
         out.extend_from_slice(&self.key);
         put_pieces(&mut out, &self.pieces);
-        out.u32(self.tail_sent);
+        out.put_u32_le(self.tail_sent);
         match &self.tail {
-            None => out.u32(0),
+            None => out.put_u32_le(0),
             Some((piece, bytes)) => {
                 let frame = compress(bytes);
-                out.u32(frame.len() as u32);
+                out.put_u32_le(frame.len() as u32);
                 put_piece(&mut out, piece);
                 out.extend_from_slice(&frame);
             }

@@ -6,9 +6,10 @@
 //!
 //! Each frame but the last holds `FRAME_BYTES` of the content. See docs/format.md.
 
+use bytes::BufMut;
 use zstd_safe::{CCtx, CParameter};
 
-use super::fields::{Fields, Put};
+use super::fields::Fields;
 
 pub const FRAME_BYTES: u64 = 256 << 10;
 /// Uploads share the processor with the application, so speed matters more than size.
@@ -54,14 +55,14 @@ pub fn table_bytes(length: u64) -> u64 {
 /// Encodes the seek table for frames of these `sizes`, which hold `length` bytes of content.
 pub fn encode_table(sizes: &[u32], length: u64) -> Vec<u8> {
     let mut out = SKIPPABLE_MAGIC.to_le_bytes().to_vec();
-    out.u32(table_bytes(length) as u32 - 8);
+    out.put_u32_le(table_bytes(length) as u32 - 8);
     for (size, start) in sizes.iter().zip((0..length).step_by(FRAME_BYTES as usize)) {
-        out.u32(*size);
-        out.u32((length - start).min(FRAME_BYTES) as u32);
+        out.put_u32_le(*size);
+        out.put_u32_le((length - start).min(FRAME_BYTES) as u32);
     }
-    out.u32(sizes.len() as u32);
+    out.put_u32_le(sizes.len() as u32);
     out.push(0);
-    out.u32(SEEKABLE_MAGIC);
+    out.put_u32_le(SEEKABLE_MAGIC);
     out
 }
 
