@@ -1,6 +1,5 @@
 """Metrics and health equal the state that they describe, and clients cannot harm the server."""
 
-import base64
 import contextlib
 import json
 import os
@@ -16,7 +15,6 @@ from following import DIST, MANIAC, ROOT, Service, create, duckdb, maniac, mania
 from monitored import (
     BEARER,
     LAKE,
-    TOKEN,
     background,
     dashboard,
     free_port,

@@ -25,7 +25,7 @@ use crate::client::salvage::{Salvaged, salvage};
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
 use crate::format::key_file::{data_keys, has_same_keys, is_intact};
-use crate::format::{Index, ROOT_NAME, Root, StoredPiece, is_diverged_history, is_index};
+use crate::format::{Index, ROOT_NAME, Root, is_diverged_history, is_index};
 use crate::upload::checkpoint::CheckpointSender;
 use crate::upload::compaction::{LogCompactor, merge_small_pieces};
 use crate::upload::histories::{self, has_history_of};
