@@ -7,7 +7,7 @@
 //!
 //! A commit with many pages has earlier parts, which are objects of the same form.
 
-use maniac_base::{PageNo, checksum};
+use maniac_base::{PageNo, checksum, strip_checksum, with_checksum};
 use maniac_crypto::{MasterKey, NONCE, Nonce, Purpose};
 use maniac_remote::DecodeError;
 
@@ -105,10 +105,7 @@ impl Header {
 
     /// Decodes the header of a whole object, and verifies its checksum.
     pub fn verify(object: &[u8]) -> Result<Header, DecodeError> {
-        match object.split_last_chunk::<CHECKSUM>() {
-            Some((content, sum)) if checksum(content).to_le_bytes() == *sum => Header::decode(content),
-            _ => Err(DecodeError::Corrupt("it does not match its checksum")),
-        }
+        Header::decode(strip_checksum(object).ok_or(DecodeError::Corrupt("it does not match its checksum"))?)
     }
 }
 
@@ -144,8 +141,7 @@ impl Pages {
             body.extend(tag);
         }
         object.extend(body);
-        object.extend(checksum(&object).to_le_bytes());
-        object
+        with_checksum(object)
     }
 
     /// Decodes an object that [`Header::verify`] has accepted.

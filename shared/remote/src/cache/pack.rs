@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::BufMut;
-use maniac_base::checksum;
+use maniac_base::{checksum, strip_checksum, with_checksum};
 use maniac_disk::{Disk, File, Open};
 
 use crate::client::fetch::{Part, Target};
@@ -81,9 +81,7 @@ impl PartialPack {
         header.put_u32_le(format_of(pack.encoding));
         header.put_u64_le(pack.length);
         header.put_u64_le(pack.checksum);
-        let sum = checksum(&header);
-        header.put_u64_le(sum);
-        disk.open(&table_path(path), Open::Replace)?.write_all_at(&header, 0)?;
+        disk.open(&table_path(path), Open::Replace)?.write_all_at(&with_checksum(header), 0)?;
         PartialPack::open(disk, path)
     }
 
@@ -269,10 +267,9 @@ fn format_of(encoding: Encoding) -> u32 {
 }
 
 fn decode(header: &[u8; HEADER], number: u32) -> Option<StoredPack> {
-    let mut fields = Fields(header);
+    let mut fields = Fields(strip_checksum(header)?);
     let (is_supported, format) = (fields.bytes(4)? == MAGIC, fields.u32()?);
     let encoding = [Encoding::Plain, Encoding::Zstd].into_iter().find(|encoding| format_of(*encoding) == format)?;
     let (length, sum) = (fields.u64()?, fields.u64()?);
-    let is_intact = fields.u64()? == checksum(&header[..HEADER - 8]);
-    (is_supported && is_intact && length > 0).then_some(StoredPack { number, length, checksum: sum, mark: 0, encoding })
+    (is_supported && length > 0).then_some(StoredPack { number, length, checksum: sum, mark: 0, encoding })
 }

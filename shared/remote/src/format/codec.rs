@@ -1,7 +1,7 @@
 //! The encoding that roots and indexes share: magic, format number, log pieces and checksum.
 
 use bytes::BufMut;
-use maniac_base::{Version, checksum};
+use maniac_base::{Version, strip_checksum};
 use maniac_store::LogPiece;
 
 use super::fields::Fields;
@@ -38,19 +38,11 @@ pub fn open(bytes: &[u8], magic: [u8; 4]) -> Result<Fields<'_>, DecodeError> {
     if format > FORMAT {
         return Err(DecodeError::OtherFormat(format, FORMAT));
     }
-    let (body, sum) = bytes.split_last_chunk::<8>().ok_or(TRUNCATED)?;
-    if checksum(body) != u64::from_le_bytes(*sum) {
-        return Err(DecodeError::Corrupt("it does not match its checksum"));
-    } else if format < FORMAT {
+    let body = strip_checksum(bytes).ok_or(DecodeError::Corrupt("it does not match its checksum"))?;
+    if format < FORMAT {
         return Err(DecodeError::OtherFormat(format, FORMAT));
     }
     Ok(Fields(body.get(8..).ok_or(TRUNCATED)?))
-}
-
-pub fn with_checksum(mut out: Vec<u8>) -> Vec<u8> {
-    let sum = checksum(&out);
-    out.put_u64_le(sum);
-    out
 }
 
 pub fn encoding(fields: &mut Fields<'_>) -> Option<Encoding> {

@@ -1,9 +1,9 @@
 //! The index object, which lists the checkpoints, older log pieces and garbage of a bucket.
 
 use bytes::BufMut;
-use maniac_base::Version;
+use maniac_base::{Version, with_checksum};
 
-use super::codec::{DecodeError, FORMAT, TRUNCATED, encoding, open, pieces, put_pieces, with_checksum};
+use super::codec::{DecodeError, FORMAT, TRUNCATED, encoding, open, pieces, put_pieces};
 use super::fields::Fields;
 use super::objects::{Archive, StoredCheckpoint, StoredPack, StoredPiece};
 

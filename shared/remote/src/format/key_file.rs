@@ -1,12 +1,5 @@
 //! Reads the plaintext fields of a `KEY` file, of which the root has a copy.
 
-use maniac_base::checksum;
-
-/// Returns true if a key file matches the checksum at its end.
-pub fn is_intact(key: &[u8]) -> bool {
-    key.split_last_chunk().is_some_and(|(body, sum)| checksum(body).to_le_bytes() == *sum)
-}
-
 /// Returns true if two key files have the same master key and the same number of data keys.
 pub fn has_same_keys(one: &[u8], other: &[u8]) -> bool {
     one.get(..48) == other.get(..48) && data_keys(one) == data_keys(other)

@@ -1,10 +1,10 @@
 //! The root, a bucket's only mutable object. Replacing it commits an upload.
 
 use bytes::BufMut;
-use maniac_base::Version;
+use maniac_base::{Version, with_checksum};
 use maniac_store::{LogPiece, LogPosition};
 
-use super::codec::{DecodeError, FORMAT, TRUNCATED, open, piece, pieces, put_piece, put_pieces, with_checksum};
+use super::codec::{DecodeError, FORMAT, TRUNCATED, open, piece, pieces, put_piece, put_pieces};
 use super::fields::Fields;
 use super::objects::StoredPiece;
 use super::seekable::{compress, decompress};

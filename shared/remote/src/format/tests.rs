@@ -1,9 +1,8 @@
 //! Round trips and malformed input for the root and the index.
 
-use maniac_base::Version;
+use maniac_base::{Version, with_checksum};
 use maniac_store::{LogPiece, LogPosition};
 
-use super::codec::with_checksum;
 use super::*;
 
 fn example() -> (Root, Index) {

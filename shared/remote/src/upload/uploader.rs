@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use maniac_base::Version;
+use maniac_base::{Version, strip_checksum};
 use maniac_log::LogError;
 use maniac_store::{CheckpointFiles, LogPiece, LogPosition, Store, StoreError};
 
@@ -24,7 +24,7 @@ use crate::client::content::read_from;
 use crate::client::salvage::{Salvaged, salvage};
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
-use crate::format::key_file::{data_keys, has_same_keys, is_intact};
+use crate::format::key_file::{data_keys, has_same_keys};
 use crate::format::{Index, ROOT_NAME, Root, is_diverged_history, is_index};
 use crate::upload::checkpoint::CheckpointSender;
 use crate::upload::compaction::{LogCompactor, merge_small_pieces};
@@ -694,7 +694,7 @@ impl Uploader {
 /// for a key rotation, and would replace the only other copy of the data keys.
 fn checked_key_file(store: &Store) -> Result<Vec<u8>, RemoteError> {
     let key = store.replication_source().key_file()?.unwrap_or_default();
-    if store.is_encrypted() && !is_intact(&key) {
+    if store.is_encrypted() && strip_checksum(&key).is_none() {
         let reason = "it is missing, or does not match its checksum".to_owned();
         return Err(LogError::Corrupt { path: store.path().join("KEY"), offset: 0, reason }.into());
     }
