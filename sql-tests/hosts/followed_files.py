@@ -378,7 +378,8 @@ def an_overwrite_beside_a_checkpointed_wal():
 
 
 def overlapping_writers():
-    """Three writers never pause at the same time. The WAL must restart anyway."""
+    """Three writers never pause at the same time. The WAL must restart anyway. They do not sync,
+    because with a slow disk, their WAL would not restart without Maniac either."""
     keeps_the_wal = create()
     generations = set()
 
@@ -386,7 +387,7 @@ def overlapping_writers():
         generations.add(subprocess.run(["head", "-c", "24", WAL], capture_output=True).stdout)
         return len(generations) - 1
 
-    program = "c = db(); c.executescript('PRAGMA busy_timeout = 100000; PRAGMA synchronous = NORMAL')\nwhile not os.path.exists('stop'): "
+    program = "c = db(); c.executescript('PRAGMA busy_timeout = 100000; PRAGMA synchronous = OFF')\nwhile not os.path.exists('stop'): "
     program += "c.execute('REPLACE INTO t VALUES (abs(random() % 50), randomblob(9000))')"
     with Service(), concurrent.futures.ThreadPoolExecutor() as pool:
         writers = [pool.submit(elsewhere, program) for _ in range(3)]
