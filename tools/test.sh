@@ -115,6 +115,15 @@ sed -n 's/^ *[A-Z][A-Z +-]* \[ *\([0-9.]*\)s\] \(([ 0-9/]*) \)\{0,1\}/\1 /p' "$l
 echo "== the slowest tests"
 awk 'NR <= 10 { printf "%7.1f s  %s\n", $1, $3 }' "$logs/times"
 
+# The end of a long log repeats the last lines of each panic's message.
+awk '/^ *thread .* panicked at/ { title = $0; count = 0; next }
+    title && /^ *(stack backtrace:|note: run with)/ {
+        print (failures++ ? "" : "== failures\n") title
+        for (i = count > 4 ? count - 4 : 0; i < count; i++) print lines[i]
+        title = ""
+    }
+    title && /[[:alnum:]]/ { lines[count++] = substr($0, 1, 400) }' "$logs"/*.log
+
 echo "== summary"
 status=0
 for name in $suites; do
