@@ -30,6 +30,9 @@ def measure(name, commits):
     tables = f"""CREATE TABLE entry(id INTEGER PRIMARY KEY, account INT, cents INT, memo TEXT); {insert(0, ROWS)}
         CREATE TABLE account(id INTEGER PRIMARY KEY, name TEXT); INSERT INTO account SELECT DISTINCT account, 'a' || account FROM entry"""
     oracle = Oracle(lambda db: db.execute(tables), TARGET == "lake", in_memory=TARGET == "memory")
+    if TARGET == "memory":
+        # A checkpoint adds a row group of a constant size (findings/duckdb-in-memory-checkpoint.sh).
+        oracle.run("SET wal_autocheckpoint = '1 TB'")
     value = lambda sql: oracle.run(sql)[0][0]
     names = lambda: {name for name, in oracle.run("SELECT table_name FROM duckdb_tables() WHERE schema_name = 'db'")}
     others = names() | {"_maniac_views"}

@@ -1,7 +1,7 @@
 //! Counts the dead rows in the backing table of a native step.
 //!
-//! DuckDB frees deleted rows only at a checkpoint, which an in-memory database never runs, and 1.5
-//! does not free them in a table with an index. A lake's maintenance compacts its own tables.
+//! DuckDB frees deleted rows only at a checkpoint, and 1.5 does not free them in a table with an
+//! index. A lake's maintenance compacts its own tables.
 
 use super::table::numbers;
 use maniac_host::Session;
