@@ -17,6 +17,7 @@ import urllib.parse
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 SUMMARY = ROOT / "docs/SUMMARY.md"
+DESIGN = ROOT / "docs/design"
 LINK = re.compile(r"\]\((?![a-z]+:|#)([^)#\s]+)")
 
 
@@ -40,7 +41,7 @@ def stage(source):
             files += [linked for linked in dict.fromkeys(links(file)) if linked not in files]
             others += [file] * (file not in chapters)
     entry = lambda page: f"  - [{title(page)}]({page.relative_to(ROOT)})\n"
-    notes = sorted(page for page in others if page.parent == ROOT / "docs/design")
+    notes = [page for page in links(DESIGN / "README.md") if page.parent == DESIGN and page in others]
     summary = LINK.sub(lambda link: "](" + os.path.normpath(f"docs/{link[1]}"), SUMMARY.read_text())
     summary += "".join(map(entry, notes)) + "- [Further pages]()\n" + "".join(map(entry, sorted(set(others) - set(notes))))
     (source / "SUMMARY.md").write_text(summary)

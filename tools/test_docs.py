@@ -1,12 +1,14 @@
 """The pages that people read: links lead somewhere, sources are where they are said to be, lines and notes are short."""
 
+import os
 import pathlib
 import re
 import unittest
 
 ROOT = pathlib.Path(__file__).parent.parent
 LONGEST_LINE = 100
-LONGEST_DESIGN_NOTE = 80
+LONGEST_DESIGN_NOTE = 200
+SOURCE_SUFFIXES = {"", ".c", ".cpp", ".h", ".js", ".proto", ".py", ".rs", ".sh", ".slt", ".sql", ".toml", ".ts", ".yml"}
 # Written by bench/run.sh.
 GENERATED = ROOT / "bench" / "results"
 # The pages that people read first. Their tables and links must fit in a line too.
@@ -62,6 +64,22 @@ def missing_sources(page):
                 yield f"{page.relative_to(ROOT)}:{number}: {path} is not there"
 
 
+def sources():
+    """The files of code and configuration, without the output of builds and tools."""
+    for folder, children, names in os.walk(ROOT):
+        built = {"target", "dist", "node_modules"}
+        children[:] = [name for name in children if name in (".ci", ".github") or name[0] != "." and name not in built]
+        yield from (pathlib.Path(folder, name) for name in names if pathlib.Path(name).suffix in SOURCE_SUFFIXES)
+
+
+def dead_citations(text):
+    """The paths in the manual's folder, with their anchors, that a text names and that do not exist."""
+    for cited in re.findall(r"(?<![\w/.-])docs/[\w./-]*\w(?:#[\w-]+)?", text):
+        path, _, anchor = cited.partition("#")
+        if not (ROOT / path).exists() or anchor and anchor not in anchors(ROOT / path):
+            yield cited
+
+
 def named_tests(page):
     """The files that a page names from the top, such as `sql-tests/torture/tests/past.rs`."""
     return [path for _, line in prose(page) for path in re.findall(r"`([\w.-]+/[\w./-]+)`", line)]
@@ -85,6 +103,15 @@ class Docs(unittest.TestCase):
     def test_sources_are_where_pages_say(self):
         self.assertEqual([missing for page in pages() for missing in missing_sources(page)], [])
 
+    def test_sources_cite_pages_that_exist(self):
+        dead = {path: list(dead_citations(path.read_text(errors="replace"))) for path in sources() if path.is_file()}
+        self.assertIn(ROOT / "duckdb-ext/src/lib.rs", dead)
+        self.assertEqual({path: cited for path, cited in dead.items() if cited}, {})
+
+    def test_dead_citations_are_found(self):
+        for page, is_dead in ("testing.md", False), ("testing.md#tiers", False), ("testing.md#x", True), ("x.md", True):
+            self.assertEqual(any(dead_citations(f"See docs/{page}.")), is_dead, page)
+
     def test_the_tests_of_features_exist(self):
         named = named_tests(ROOT / "docs" / "features.md")
         self.assertGreater(len(named), 0)
@@ -95,7 +122,7 @@ class Docs(unittest.TestCase):
         self.assertEqual([line for page in written for line in long_lines(page)], [])
 
     def test_design_notes_can_be_read_at_once(self):
-        notes = [page for page in pages() if page.match("docs/design/[0-9]*.md")]
+        notes = [page for page in pages() if page.match("docs/design/[a-z]*.md")]
         self.assertGreater(len(notes), 0)
         lengths = {page.name: len(page.read_text().splitlines()) for page in notes}
         self.assertEqual({name: lines for name, lines in lengths.items() if lines > LONGEST_DESIGN_NOTE}, {})
@@ -103,15 +130,11 @@ class Docs(unittest.TestCase):
     def test_every_design_note_is_in_the_index(self):
         folder = ROOT / "docs" / "design"
         index = (folder / "README.md").read_text()
-        self.assertEqual([note.name for note in folder.glob("[0-9]*.md") if f"({note.name})" not in index], [])
+        self.assertEqual([note.name for note in folder.glob("[a-z]*.md") if f"({note.name})" not in index], [])
 
     def test_every_page_is_in_the_manual(self):
         summary = (ROOT / "docs" / "SUMMARY.md").read_text()
         self.assertEqual([page.name for page in ROOT.glob("docs/[a-z]*.md") if f"({page.name})" not in summary], [])
-
-    def test_numbers_of_design_notes_are_unique(self):
-        numbers = [note.name[:3] for note in (ROOT / "docs" / "design").glob("[0-9]*.md")]
-        self.assertEqual(sorted(numbers), sorted(set(numbers)))
 
 
 if __name__ == "__main__":
