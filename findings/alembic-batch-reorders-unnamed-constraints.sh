@@ -1,7 +1,7 @@
 #!/bin/sh
 # A batch operation of Alembic 1.20.1 writes a table's unnamed constraints in an order that varies
 # from run to run. The same revision thus gives two equal databases different CREATE statements.
-# Maniac's handling: docs/design/129-migrations-of-orms.md.
+# Maniac's handling: docs/design/migrations.md#django-and-alembic.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

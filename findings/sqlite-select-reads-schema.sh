@@ -2,7 +2,8 @@
 # In SQLite 3.50.4, the first SELECT of a connection reads the schema even if it names no table, so
 # `SELECT 1` fails while another connection holds an exclusive lock. SQLite 3.45.1 answers it. An
 # extension's function therefore cannot report why the first read of a database has failed.
-# Maniac's handling: a stale replica is refused when it is opened (docs/design/139).
+# Maniac's handling: a stale replica is refused when it is opened
+# (docs/design/code.md#refusals-and-warnings).
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

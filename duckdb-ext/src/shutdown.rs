@@ -1,5 +1,5 @@
 //! Prevents the checkpoint on shutdown, which could overwrite the commits of a later instance.
-//! See docs/design/073-closed-instances.md.
+//! See docs/design/mirrors.md#closed-instances.
 
 use maniac_host::Session;
 use maniac_model::error::{Error, Result};

@@ -171,7 +171,8 @@ impl Session {
     /// many batches.
     ///
     /// DuckDB prunes a plan by the statistics at planning time. The statement must therefore read
-    /// columns only through the extension's functions, which are opaque to it (design note 068).
+    /// columns only through the extension's functions, which are opaque to it
+    /// (docs/design/mirrors.md#cached-plans).
     ///
     /// # Errors
     /// Returns DuckDB's error.

@@ -123,7 +123,7 @@ impl Sessions {
     }
 
     /// Returns the lock that serializes the mirrors of a lake. A compaction fails if another
-    /// transaction commits meanwhile (design note 034).
+    /// transaction commits meanwhile (docs/design/lakes.md#concurrent-clients).
     pub fn lake(&self, name: &str) -> Arc<Mutex<()>> {
         self.lakes.entry(name.to_lowercase()).or_default().clone()
     }
@@ -185,7 +185,7 @@ impl Sessions {
 impl Lease {
     /// Runs `look` while no mirror has an open transaction. Queries over all catalogs, such as
     /// `duckdb_tables()`, need this: DuckLake 1.5.5 is not safe against concurrent schema changes
-    /// (design note 024). The caller must not hold `Sessions::work`.
+    /// (docs/design/lakes.md#schema-pins). The caller must not hold `Sessions::work`.
     pub fn with_writers_paused<T>(&self, look: impl FnOnce(&Session) -> T) -> T {
         let sessions = self.sessions.upgrade();
         let _quiet = sessions.as_ref().map(|sessions| sessions.quiet.write());

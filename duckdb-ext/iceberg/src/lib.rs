@@ -1,7 +1,7 @@
 //! Publishes a mirror's tables in a DuckLake as Apache Iceberg tables of format version 2.
 //!
 //! The metadata refers to the lake's own data files. A file is copied only if Iceberg readers would
-//! misread it. See docs/design/091-iceberg.md, and <https://iceberg.apache.org/spec/>.
+//! misread it. See docs/design/lakes.md#iceberg, and <https://iceberg.apache.org/spec/>.
 //!
 //! ```text
 //!   publisher          runs a publication, and commits it for all tables at once

@@ -9,7 +9,7 @@ pub struct Capabilities {
     pub renames_altered: bool,
 }
 
-/// Costs in nanoseconds, measured for design notes 029 and 037 on a table with one
+/// Costs in nanoseconds, measured for docs/design/mirrors.md on a table with one
 /// numeric and one text column. Only their ratios matter, because more columns raise all of them.
 #[derive(Debug)]
 pub struct Costs {

@@ -1,4 +1,4 @@
-//! Finds the tables of a lake's catalog. See docs/design/102-catalog-location-and-schema-pins.md.
+//! Finds the tables of a lake's catalog. See docs/design/lakes.md#schema-pins.
 
 use maniac_host::{Session, quoted_catalog};
 use maniac_model::error::{Error, Result};

@@ -1,4 +1,5 @@
-//! Proves that a mirror's transactions continue the lake's own state (design note 099).
+//! Proves that a mirror's transactions continue the lake's own state
+//! (docs/design/lakes.md#catalog-failures).
 //!
 //! ```text
 //!   snapshots   ..  s        s+1  s+2       s+3

@@ -51,7 +51,7 @@ impl KeyFilter {
 
     /// Returns true if a lake finds these keys faster with a filter than with an IN list. A filter
     /// scans the whole key range. A list scans only the row groups that contain a key, at twice the
-    /// cost per row (design note 068).
+    /// cost per row (docs/design/mirrors.md#cached-plans).
     pub fn pays_in_lake(keys: impl Iterator<Item = i64> + Clone) -> bool {
         let Some((min, max)) = keys.clone().min().zip(keys.clone().max()) else { return false };
         let groups: HashSet<u64> = keys.clone().map(|key| key.abs_diff(min) / ROW_GROUP).collect();

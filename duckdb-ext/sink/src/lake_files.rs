@@ -2,7 +2,8 @@
 //!
 //! If the answer to a commit is lost, DuckLake deletes the transaction's files although the catalog
 //! may list them. Tables can be loaded again, but histories and definitions cannot. So their new
-//! files are copied to the mirror's *spare file* before the commit (design note 099).
+//! files are copied to the mirror's *spare file* before the commit
+//! (docs/design/lakes.md#catalog-failures).
 
 use std::collections::{BTreeMap, BTreeSet};
 

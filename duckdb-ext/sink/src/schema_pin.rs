@@ -1,8 +1,8 @@
 //! Keeps DuckLake's cached schema alive during a transaction, or aborts the transaction.
 //!
 //! In DuckLake 1.5.5, a transaction that runs DDL refers to the cached schema without owning it
-//! (design note 024). A second connection therefore binds a statement, which holds the schema until
-//! that connection next runs a query.
+//! (docs/design/lakes.md#schema-pins). A second connection therefore binds a statement, which holds
+//! the schema until that connection next runs a query.
 //!
 //! Each load of a schema has a new object id, and enters the cache once. If the id is the same
 //! before the pin and after a DDL statement, both connections have used that one load.

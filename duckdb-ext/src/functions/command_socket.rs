@@ -1,7 +1,7 @@
 //! `_maniac_command_socket`, through which the `maniac` command controls a DuckDB of its own.
 //!
 //! `maniac_route::protocol` defines the messages. The sockets last as long as the process. See
-//! docs/design/114-served-mirrors.md.
+//! docs/design/services.md#served-mirrors.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Read, Write};

@@ -2,11 +2,11 @@
 //!
 //! The dialects accept much of the same text and disagree on its meaning. The translator therefore
 //! infers the storage class of every expression, and emits only constructs whose meaning it knows.
-//! It refuses all others. See docs/design/074-translated-views.md.
+//! It refuses all others. See docs/design/routing.md#translation.
 //!
 //! Views and routed queries share these rules. A routed query must also reproduce what SQL leaves
 //! to one connection's plan and version: the order of rows, the choice among ties, and the last bit
-//! of a real. It fails at run time where it cannot. See docs/design/096-query-routing.md.
+//! of a real. It fails at run time where it cannot. See docs/design/routing.md#the-router.
 
 #![warn(missing_docs)]
 

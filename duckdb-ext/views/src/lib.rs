@@ -8,7 +8,7 @@
 //!   maintain   table delta -> delta of the joined rows -> backing table       in every batch
 //! ```
 //!
-//! See docs/design/055-materialized-views.md and 095-composed-views.md.
+//! See docs/design/views.md.
 
 #![warn(missing_docs)]
 

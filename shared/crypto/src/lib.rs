@@ -3,7 +3,8 @@
 //! A key derived from the master key wraps the data keys, in the file `KEY`. Each segment, pack and
 //! manifest has its own [`Cipher`], derived by HKDF from a data key and the file's salt.
 //!
-//! The crates that write those files choose the nonces. See docs/design/044-encryption.md.
+//! The crates that write those files choose the nonces. See
+//! docs/design/encryption.md#keys-and-nonces.
 
 #![warn(missing_docs)]
 

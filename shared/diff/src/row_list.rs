@@ -1,7 +1,8 @@
 //! Lists changed rows by their positions, and encodes them later in pieces of bounded size.
 //!
 //! Listing decodes each row once, so it finds any corruption before a row is delivered. The pieces
-//! have the changes of the whole changeset, in its order. See docs/design/109-row-lists.md.
+//! have the changes of the whole changeset, in its order. See
+//! docs/design/changes.md#large-transactions.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hasher};

@@ -1,4 +1,5 @@
-//! Starts all background threads, and records their panics. See design note 106.
+//! Starts all background threads, and records their panics. See
+//! docs/design/code.md#threads-and-forks.
 
 use std::cell::Cell;
 use std::io;

@@ -7,7 +7,7 @@
 //!
 //! The crate opens the application's files read-only, never locks the database file, and needs no
 //! SQLite library. The layouts and locks are those of <https://sqlite.org/fileformat.html> and
-//! <https://sqlite.org/walformat.html>. Design note 086 explains the protocol.
+//! <https://sqlite.org/walformat.html>. docs/design/capture.md#the-wal explains the protocol.
 
 #![warn(missing_docs)]
 

@@ -1,5 +1,5 @@
 //! Commits a followed file's pages, within the free space and with a check of their structure.
-//! See docs/design/098-space-corruption-and-idle-files.md.
+//! See docs/design/capture.md#free-space-and-corruption.
 
 use std::path::Path;
 use std::sync::Arc;

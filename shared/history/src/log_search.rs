@@ -1,7 +1,7 @@
 //! Finds the log entries that have changed a table or a row, and summarises them.
 //!
 //! An estimate can admit a large transaction, but only a comparison rejects it. See
-//! docs/design/120-searching-history.md.
+//! docs/design/changes.md#searching-the-history.
 
 use std::sync::Arc;
 

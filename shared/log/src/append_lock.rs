@@ -4,7 +4,7 @@
 //! are also waiters. Each open log locks the byte for its number in `LOCK`, so that waiters can
 //! detect a dead holder.
 //!
-//! This is mutex 2 of Drepper's "Futexes Are Tricky". See docs/design/058-the-append-lock.md.
+//! This is mutex 2 of Drepper's "Futexes Are Tricky". See docs/design/log.md#locks.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;

@@ -1,4 +1,4 @@
-//! Encrypts log entries. See docs/design/044-encryption.md.
+//! Encrypts log entries. See docs/design/encryption.md#keys-and-nonces.
 //!
 //! The header and frame list stay in plaintext, authenticated together with the entry's position.
 //! Each page and each non-empty part is encrypted separately, and followed by its tag. Its nonce is

@@ -3,7 +3,7 @@
 //! Processes coordinate through these two files, so all of them must have the same two open. Each
 //! process therefore claims the inodes of its files, by shared locks on the directory `log`, which
 //! cannot be deleted without the log. A process that finds a claim on another inode is refused.
-//! See docs/design/071-claims-on-lock-and-head.md.
+//! See docs/design/log.md#locks.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

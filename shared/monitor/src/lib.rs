@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A row is a JSON object with the table's column names, so this crate depends on neither host nor
-//! on the store. See docs/design/094-monitoring.md.
+//! on the store. See docs/design/services.md#monitoring.
 
 #![warn(missing_docs)]
 

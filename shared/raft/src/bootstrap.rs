@@ -1,7 +1,8 @@
 //! Decides whether a new node with `members` founds the cluster, joins it, or waits.
 //!
 //! Until then it answers every request with its `Candidate` state. Only one member can found the
-//! cluster, and all members are voters from its first entry on. See docs/design/141-operating-a-cluster.md.
+//! cluster, and all members are voters from its first entry on. See
+//! docs/design/cluster.md#membership.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,5 +1,5 @@
 //! Replicates a store with Raft. The store's own log is the Raft log, and readers see exactly the
-//! committed entries. See docs/design/050-raft.md.
+//! committed entries. See docs/design/cluster.md#raft-on-the-stores-log.
 //!
 //! ```text
 //!   writers on the leader ───────────────> LeaderAppender ──> log

@@ -1,4 +1,5 @@
-//! Downloads the history that a store lacks from its bucket. See docs/design/121.
+//! Downloads the history that a store lacks from its bucket. See
+//! docs/design/buckets.md#older-history.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Erases the history before a version from a store, its bucket and its caches. See
-//! docs/design/122.
+//! docs/design/checkpoints.md#erasing.
 
 use std::path::Path;
 use std::sync::Arc;

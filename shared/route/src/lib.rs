@@ -9,7 +9,7 @@
 //!   MirrorClient ── protocol ── the server in the DuckDB extension
 //! ```
 //!
-//! This crate calls neither SQLite nor DuckDB. See docs/design/096-query-routing.md.
+//! This crate calls neither SQLite nor DuckDB. See docs/design/routing.md#the-router.
 
 #![warn(missing_docs)]
 

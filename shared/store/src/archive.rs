@@ -1,4 +1,5 @@
-//! Reads the retained history that only a store's bucket has. See docs/design/121.
+//! Reads the retained history that only a store's bucket has. See
+//! docs/design/buckets.md#older-history.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};

@@ -1,5 +1,5 @@
 //! Keeps recently closed stores ready for a process that reconnects for each request.
-//! See docs/design/082-idle-stores.md.
+//! See docs/design/log.md#idle-stores.
 //!
 //! Only the open files and the indexes are kept. The `Store` itself is dropped, which ends its
 //! uploads and background checkpoints.

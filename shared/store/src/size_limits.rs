@@ -1,4 +1,4 @@
-//! The limits on the disk space that history may take. See docs/design/083-size-limits.md.
+//! The limits on the disk space that history may take. See docs/design/checkpoints.md#size-limits.
 
 use maniac_disk::Space;
 

@@ -1,5 +1,5 @@
 //! Admits writes that leave `min_free` on the disk, and prunes history to make them fit.
-//! See docs/design/098-space-corruption-and-idle-files.md.
+//! See docs/design/capture.md#free-space-and-corruption.
 
 use std::sync::Arc;
 use std::time::Duration;

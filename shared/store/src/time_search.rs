@@ -1,7 +1,7 @@
 //! Finds the version at a time in a log whose clock was not always right.
 //!
 //! Commit times do not decrease, with one exception: they step back after a run of commits from a
-//! clock that was ahead. See docs/design/076-wrong-clocks.md.
+//! clock that was ahead. See docs/design/log.md#wrong-clocks.
 
 use maniac_base::Version;
 use maniac_log::CLOCK_TOLERANCE_MS;

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! This crate moves pages. Merging the tracking branch into `main` needs SQL, and is the task of
-//! `maniac-merge`. See docs/design/090-clones.md.
+//! `maniac-merge`. See docs/design/merges.md#clones.
 
 #![warn(missing_docs)]
 

@@ -1,7 +1,7 @@
 //! Compacts the origin's commits into a snapshot, from which new clones start.
 //!
 //! A snapshot only repeats what the commits say, so losing one in a race or a crash loses no data.
-//! See docs/design/127-search-indexes-and-origin-snapshots.md.
+//! See docs/design/merges.md#clones.
 
 use std::collections::HashMap;
 

@@ -1,6 +1,6 @@
 //! Mirrors in a lake that others use too, in ways that DuckLake 1.5.5 does not take by itself
-//! (design note 024): another mirror, and a user who has snapshots expire. `python_hosts` has a
-//! user who writes meanwhile.
+//! (docs/design/lakes.md#schema-pins): another mirror, and a user who has snapshots expire.
+//! `python_hosts` has a user who writes meanwhile.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! Runs SQL on the host's SQLite, for merges, migrations and the router.
 //!
 //! Those crates take a connection and a [`Branch`], and reach the VFS only through [`Vfs`]. See
-//! docs/design/104-the-sqlite-shell.md.
+//! docs/design/code.md#layers.
 
 #![warn(missing_docs)]
 

@@ -1,4 +1,4 @@
-//! Holds a changeset of any size in bounded memory. See docs/design/109-row-lists.md.
+//! Holds a changeset of any size in bounded memory. See docs/design/changes.md#large-transactions.
 
 use std::borrow::Cow;
 use std::cell::Cell;

@@ -14,7 +14,7 @@
 //! - `undo` carries writes back across a cutover. `effect` finds out whether one was undone.
 //! - `record` stores the state, and `driver` advances it.
 //!
-//! See docs/design/089-online-migrations.md and 128-migrations-with-lookups.md.
+//! See docs/design/migrations.md.
 
 #![warn(missing_docs)]
 

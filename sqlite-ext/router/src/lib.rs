@@ -1,4 +1,4 @@
-//! Routes a connection's queries to SQLite or to a mirror. See docs/design/096-query-routing.md.
+//! Routes a connection's queries to SQLite or to a mirror. See docs/design/routing.md#the-router.
 //!
 //! ```text
 //!   maniac_route_sql(query) ── a SELECT from a virtual table with the query's columns

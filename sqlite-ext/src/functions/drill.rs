@@ -1,4 +1,4 @@
-//! Implements `maniac_verify`, the restore drill. See docs/design/117-verification.md.
+//! Implements `maniac_verify`, the restore drill. See docs/design/services.md#verification.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 -- Quack calls this macro for each statement of a client. It accepts one SELECT that only reads
--- tables and the catalog. See docs/design/115-quack.md.
+-- tables and the catalog. See docs/design/services.md#quack.
 CREATE MACRO maniac_quack.main.is_allowed(connection_id, statement_text) AS (
     WITH parsed AS (SELECT json_serialize_sql(statement_text::VARCHAR) AS tree),
     nodes AS (

@@ -5,7 +5,8 @@
 //!                                                    +--> worker (all stores and services)
 //! ```
 //!
-//! The parent opens no store, so no failure of a store can end it. See docs/design/144.
+//! The parent opens no store, so no failure of a store can end it. See
+//! docs/design/services.md#running-an-application.
 
 mod assignment;
 mod leases;

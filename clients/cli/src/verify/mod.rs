@@ -1,4 +1,4 @@
-//! `maniac verify`, and its schedule in `maniac serve`. See docs/design/117-verification.md.
+//! `maniac verify`, and its schedule in `maniac serve`. See docs/design/services.md#verification.
 
 mod drill;
 mod schedule;

@@ -1,4 +1,4 @@
-"""Runs the migrations of Django and Alembic online. See docs/design/129-migrations-of-orms.md.
+"""Runs the migrations of Django and Alembic online. See docs/design/migrations.md.
 
 - `draft` collects statements on an empty copy of the schema.
 - `engine` calls the SQL functions for online migrations.

@@ -1,4 +1,5 @@
-//! Finds and repairs, after an attach, the rows that clients have changed (design note 131).
+//! Finds and repairs, after an attach, the rows that clients have changed
+//! (docs/design/mirrors.md#writes-by-clients).
 //!
 //! ```text
 //!   lake     the tables that a client's snapshot has written ──┐

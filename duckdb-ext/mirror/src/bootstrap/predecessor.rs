@@ -1,7 +1,7 @@
 //! Finds the mappings, views and histories of a mirror with the same name in another database.
 //!
 //! The lake of a tiered mirror keeps a backup of what only the hot tier has, so that it can be the
-//! predecessor of a lost native database. See docs/design/075-mapping-lineage.md.
+//! predecessor of a lost native database. See docs/design/mappings.md#lineage.
 
 use maniac_base::Version;
 use maniac_host::sessions::Lease;

@@ -1,4 +1,5 @@
-//! Changes a table's mapping or a view's query while the mirror runs (design note 059).
+//! Changes a table's mapping or a view's query while the mirror runs
+//! (docs/design/mappings.md#evolution).
 //!
 //! A shadow is built between batches, and replaces the live table in one transaction. The old table
 //! is kept for a while; a rollback treats it as the shadow and swaps again.

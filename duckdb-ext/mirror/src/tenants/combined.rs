@@ -106,7 +106,8 @@ impl CombinedViews {
         let session = sessions.lease()?;
         let lake =
             members.first().filter(|member| member.target.lake).map(|first| sessions.lake(&first.target.catalog));
-        // A lake must not be read while one of its mirrors changes a schema (design note 024).
+        // A lake must not be read while one of its mirrors changes a schema
+        // (docs/design/lakes.md#schema-pins).
         let with_duckdb = |work: &mut dyn FnMut() -> Result<()>| {
             let _lake = lake.as_deref().map(Mutex::lock);
             sessions.work().map_or(Ok(()), |_work| work())

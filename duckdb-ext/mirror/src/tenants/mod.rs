@@ -1,4 +1,4 @@
-//! Keeps one mirror for each tenant that a pattern matches (design note 093).
+//! Keeps one mirror for each tenant that a pattern matches (docs/design/mirrors.md#tenants).
 
 mod combined;
 mod common_type;

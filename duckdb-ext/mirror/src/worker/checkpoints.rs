@@ -1,4 +1,5 @@
-//! Forces checkpoints of a DuckDB database that is queried continuously (design note 067).
+//! Forces checkpoints of a DuckDB database that is queried continuously
+//! (docs/design/mirrors.md#checkpoints-beside-readers).
 //!
 //! DuckDB cannot checkpoint while a transaction is open that began before an update, and every
 //! batch is an update. Under continuous queries its write-ahead log would grow without bound. The
@@ -69,7 +70,8 @@ pub fn run_if_overdue(sessions: &Weak<Sessions>, mirror: &Mirror, session: &Sess
     Ok(())
 }
 
-/// Protects the secondary indexes of an idle or stopping mirror (design note 137).
+/// Protects the secondary indexes of an idle or stopping mirror
+/// (docs/design/mappings.md#secondary-indexes).
 pub fn persist_indexes(applier: &Applier, wal: Option<&Wal>) {
     let state = applier.state();
     let has_indexes = state.views.has_indexes() || state.tables.iter().any(|table| table.has_indexes());

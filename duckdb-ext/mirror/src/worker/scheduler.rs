@@ -2,7 +2,7 @@
 //!
 //! A batch costs DuckDB milliseconds however few rows it has, and a busy machine takes that time
 //! from writers and queries. Unless the user has set an interval, the scheduler therefore spaces
-//! batches by their cost (design note 069).
+//! batches by their cost (docs/design/mirrors.md#the-pace-of-batches).
 
 use std::time::{Duration, Instant};
 

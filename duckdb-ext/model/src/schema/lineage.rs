@@ -1,7 +1,7 @@
 //! Keeps mappings with their tables through migrations, and excluded columns out of other tables.
 //!
 //! SQLite alters most tables by copying them into a new one, often in several transactions. Nothing
-//! marks that copy, so it is recognized by its columns. See docs/design/075-mapping-lineage.md.
+//! marks that copy, so it is recognized by its columns. See docs/design/mappings.md#lineage.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,10 @@
 //! Runs a mirror's transactions in a lake, and labels their snapshots.
 //!
 //! If another client takes a transaction's snapshot id, DuckLake 1.5.5 retries the commit under a
-//! later id. That corrupts a compaction (design note 034), and it shows the transaction's deletions
-//! in the other client's snapshot (findings/ducklake-retry-backdates-deletions.sh). So a commit is
-//! first tried without those retries, and the caller repeats the whole transaction.
+//! later id. That corrupts a compaction (docs/design/lakes.md#concurrent-clients), and it shows the
+//! transaction's deletions in the other client's snapshot
+//! (findings/ducklake-retry-backdates-deletions.sh). So a commit is first tried without those
+//! retries, and the caller repeats the whole transaction.
 //!
 //! A commit without retries is also fenced, because a takeover takes its snapshot id. Any other
 //! commit writes the state row, and so conflicts with a takeover.

@@ -1,4 +1,4 @@
-//! Chooses the snapshots of a mirror that expire (design note 100).
+//! Chooses the snapshots of a mirror that expire (docs/design/lakes.md#maintenance).
 //!
 //! ```text
 //!   age    retention            6 hours              thin_after     now

@@ -292,7 +292,8 @@ impl Run<'_> {
 }
 
 /// Makes DuckLake cache the schema versions in which a table changed. A compaction of DuckLake 1.5.5
-/// may load them as of the wrong snapshot, and `AT` is then wrong in this process (design note 026).
+/// may load them as of the wrong snapshot, and `AT` is then wrong in this process
+/// (docs/design/lakes.md#maintenance).
 fn load_schema_versions(Connection { session, target, .. }: &Connection, table: &str) -> Result<()> {
     let (catalog, state) = (target.metadata(), target.table(STATE_TABLE));
     let snapshots = sql!(

@@ -68,8 +68,8 @@ impl<'w> MetadataWriter<'w> {
 
     /// Moves tables to the schema whose id the query `schema` returns.
     ///
-    /// DuckLake 1.5.5 can commit a new table into another schema (its issue 1248, design note 024),
-    /// and has no statement that moves a table.
+    /// DuckLake 1.5.5 can commit a new table into another schema (its issue 1248,
+    /// docs/design/lakes.md#schema-pins), and has no statement that moves a table.
     pub fn move_tables(&self, tables: &[i64], schema: &Sql) -> Result<()> {
         let (catalog, tables) = (&self.catalog, tables.iter().joined(", "));
         self.run(&sql!(
@@ -142,7 +142,7 @@ impl<'w> MetadataWriter<'w> {
     /// Adds a snapshot that changes nothing. Call it in a transaction.
     ///
     /// After a failover the mirror must take one particular id, and skip the ids that processes
-    /// have cached (design note 099). DuckLake chooses all ids itself.
+    /// have cached (docs/design/lakes.md#catalog-failures). DuckLake chooses all ids itself.
     pub fn add_snapshot(&self, snapshot: Snapshot, extra_info: &str) -> Result<()> {
         let (Snapshot { id, schema_version, next_catalog_id, next_file_id, time_us }, catalog) =
             (snapshot, &self.catalog);

@@ -1,5 +1,5 @@
 //! The sink for tables in a DuckLake. It writes rows only as Parquet files, through DuckLake's SQL
-//! (design note 140).
+//! (docs/design/lakes.md#writing).
 //!
 //! ```text
 //!   sink                implements the sink traits

@@ -1,4 +1,5 @@
-//! Chooses the files of a table that DuckLake rewrites and merges (design note 100).
+//! Chooses the files of a table that DuckLake rewrites and merges
+//! (docs/design/lakes.md#maintenance).
 //!
 //! A file is copied only if its deletions are costly, or together with at least as many bytes of
 //! other files. The bytes written therefore follow the changes, and not the size of the table.

@@ -1,5 +1,5 @@
 //! Tables that the mirrors of two branches share, in any kind of sink. See
-//! docs/design/056-branches-over-others.md.
+//! docs/design/mirrors.md#overlays.
 //!
 //! - `fork`, `forks`: frozen versions of this mirror's tables
 //! - `overlays`: this mirror's tables on top of another mirror's forks

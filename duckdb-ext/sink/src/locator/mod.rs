@@ -10,7 +10,7 @@
 //! renumbers rows when a checkpoint removes deleted ones, but keeps their order. So each statement
 //! verifies that the candidates are where the index expects them, and that the last indexed row, an
 //! *anchor*, is too. Otherwise it is repeated with a shorter index. See
-//! docs/design/084-row-locator.md.
+//! docs/design/mirrors.md#the-row-locator.
 
 mod index;
 mod probe;

@@ -1,8 +1,8 @@
 //! Updates rows in place, writing only the changed columns.
 //!
 //! Deleting and reinserting a row takes two statements and two index updates. DuckDB's planner also
-//! counts dead rows, so it mistakes a small, busy table for a large one and joins it last (design
-//! note 066).
+//! counts dead rows, so it mistakes a small, busy table for a large one and joins it last
+//! (docs/design/mirrors.md#updates-in-place).
 
 use std::collections::HashMap;
 

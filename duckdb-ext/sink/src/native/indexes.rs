@@ -1,4 +1,5 @@
-//! Creates and drops the secondary indexes that mappings declare (design note 137).
+//! Creates and drops the secondary indexes that mappings declare
+//! (docs/design/mappings.md#secondary-indexes).
 
 use crate::{Connection, Wal};
 use maniac_model::error::Result;

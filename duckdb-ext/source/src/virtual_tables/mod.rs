@@ -1,4 +1,5 @@
-//! Reads virtual tables from their shadow tables, without their modules (design note 135).
+//! Reads virtual tables from their shadow tables, without their modules
+//! (docs/design/mappings.md#virtual-tables).
 //!
 //! ```text
 //!   modules      CREATE VIRTUAL TABLE ── definition (where each column is stored)

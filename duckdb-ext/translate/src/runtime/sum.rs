@@ -1,6 +1,6 @@
 //! Adds reals in SQLite's order, or rounds their exact sum if every order gives the same double.
 //!
-//! docs/design/132-exact-routing.md derives the bounds.
+//! docs/design/routing.md#sums-of-reals derives the bounds.
 
 use super::Checked;
 

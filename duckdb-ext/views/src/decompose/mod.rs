@@ -7,7 +7,7 @@
 //!   steps      `Join` -> SQL text -> `StepPlan`
 //! ```
 //!
-//! See docs/design/095-composed-views.md.
+//! See docs/design/views.md#steps.
 
 mod aggregate_call;
 mod binder;

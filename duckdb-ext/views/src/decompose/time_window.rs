@@ -7,7 +7,7 @@
 //! ```
 //!
 //! All timestamps of another day are on the same side of each bound, so its midnight stands for
-//! them. See docs/design/134-dashboard-views.md.
+//! them. See docs/design/views.md#the-current-time.
 
 use super::aggregate_call::{AggregateCall, aggregate};
 use super::join::{Join, Rows};

@@ -1,4 +1,5 @@
-//! The two types for statics that a forked child can use. See design note 106.
+//! The two types for statics that a forked child can use. See
+//! docs/design/code.md#threads-and-forks.
 //!
 //! A child has only the thread that forked. Locks that other threads held stay locked there, and
 //! the data behind them may be half changed. A child therefore never uses a lock of its parent.

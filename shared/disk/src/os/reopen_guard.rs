@@ -3,7 +3,7 @@
 //! A mirror outlives the user's last connection by a moment. DuckDB's POSIX lock does not exclude
 //! its own process, so a host without an instance cache, such as Node, could reopen the file while
 //! the mirror still commits. An open-file-description lock does conflict with DuckDB's lock, and
-//! makes that open fail. See docs/design/073-closed-instances.md.
+//! makes that open fail. See docs/design/mirrors.md#closed-instances.
 
 use std::fs::{self, File, Metadata};
 use std::mem::ManuallyDrop;

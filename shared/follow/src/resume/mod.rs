@@ -1,5 +1,5 @@
 //! Lets a new follower skip the pages that an earlier one has left equal in the file and the store.
-//! See docs/design/110-restarting-a-follower.md.
+//! See docs/design/capture.md#restarts.
 
 pub mod baseline;
 pub mod resume_file;

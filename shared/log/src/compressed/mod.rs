@@ -1,4 +1,4 @@
-//! Compressed segments. See docs/design/081-compressed-history.md.
+//! Compressed segments. See docs/design/checkpoints.md#compressed-history.
 //!
 //! ```text
 //!   file      header | block | block | ... | block table | footer

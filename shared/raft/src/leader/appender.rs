@@ -10,7 +10,7 @@
 //!
 //! Raft is then asked to append one blank entry as a placeholder for each written entry. A writer
 //! thus gets its version on its own thread, and Raft handles entries in batches. See
-//! docs/design/064-writing-ahead-of-raft.md.
+//! docs/design/cluster.md#writing-ahead-of-raft.
 //!
 //! A written entry is never removed within its term, because later transactions build on it.
 

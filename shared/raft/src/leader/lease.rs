@@ -1,7 +1,7 @@
 //! Write leases, which let one node at a time write to a branch. They are granted in FIFO order.
 //!
 //! Leases exist only in the leader's memory. They merely avoid commit conflicts, so losing them in
-//! an election is safe. See docs/design/057-turns-between-nodes.md.
+//! an election is safe. See docs/design/cluster.md#write-leases.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Keeps a write lease on a node between its transactions, because passing it costs a round trip.
 //!
 //! The node releases the lease as soon as its writers are idle, or if its time slice has ended and
-//! another node waits. See docs/design/057-turns-between-nodes.md.
+//! another node waits. See docs/design/cluster.md#write-leases.
 
 use std::collections::HashMap;
 use std::pin::pin;

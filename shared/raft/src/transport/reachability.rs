@@ -1,4 +1,4 @@
-//! Detects links that fail in one direction (design note 116).
+//! Detects links that fail in one direction (docs/design/cluster.md#one-way-partitions).
 //!
 //! Raft uses only the connections that the leader opens, but a follower writes through one of its
 //! own. Each node therefore asks every other node for its view of the cluster once a second.

@@ -1,4 +1,4 @@
-//! Keeps, lists and expires the diverged histories. See docs/design/112.
+//! Keeps, lists and expires the diverged histories. See docs/design/buckets.md#diverged-histories.
 //!
 //! Each is a complete prefix, `aside/KIND-ID`, and refers to no object outside it.
 

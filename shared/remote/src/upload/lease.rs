@@ -1,4 +1,4 @@
-//! Acquires, renews and releases the lease of a prefix. See docs/design/111.
+//! Acquires, renews and releases the lease of a prefix. See docs/design/buckets.md#the-lease.
 //!
 //! The lease decides who may become the writer. It does not protect the history: the conditional
 //! write of the root does, whatever the clocks say.

@@ -1,4 +1,5 @@
-//! Rewrites a checkpoint so that it reuses another node's packs in the bucket. See docs/design/063.
+//! Rewrites a checkpoint so that it reuses another node's packs in the bucket. See
+//! docs/design/buckets.md#a-new-leader.
 //!
 //! The store's `rebase` directory caches the bucket's newest manifest and the blocks that were read
 //! from its packs. It may be removed at any time.

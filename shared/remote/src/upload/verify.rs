@@ -1,5 +1,5 @@
 //! Probes and lists a bucket, and uploads its missing and corrupt objects again from the store.
-//! See docs/design/143.
+//! See docs/design/buckets.md#repair.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Removes every byte of the history before a version. See docs/design/122.
+//! Removes every byte of the history before a version. See docs/design/checkpoints.md#erasing.
 //!
 //! ```text
 //!   before   log  1 2 3 4 5 6 | 7 8      checkpoints at 2 and 7, in packs 1 and 2

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The result is uploaded to a bucket that already has the other node's packs. It does not become a
-//! checkpoint of this store. See docs/design/063.
+//! checkpoint of this store. See docs/design/buckets.md#a-new-leader.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Stores the pages of a large transaction once, in packs. See docs/design/107-bulk-transactions.md.
+//! Stores the pages of a large transaction once, in packs. See
+//! docs/design/log.md#bulk-transactions.
 //!
 //! ```text
 //!   pages ──> chunks/N.bulk/*.pack ──rename──> a checkpoint with one more tree <── log entry

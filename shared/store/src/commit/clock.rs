@@ -1,4 +1,4 @@
-//! Chooses commit times, also when the system clock is wrong. See docs/design/076-wrong-clocks.md.
+//! Chooses commit times, also when the system clock is wrong. See docs/design/log.md#wrong-clocks.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;

@@ -1,4 +1,5 @@
-//! Forgets dropped branches and their merges after the retention. See docs/design/080.
+//! Forgets dropped branches and their merges after the retention. See
+//! docs/design/merges.md#merge-bases.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
 //! Answers questions about all branches at once, by passes over their forks and merges. See
-//! docs/design/080.
+//! docs/design/merges.md#merge-bases.
 
 use std::collections::BTreeSet;
 

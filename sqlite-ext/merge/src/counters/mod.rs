@@ -1,7 +1,8 @@
 //! Finds the columns in which triggers count, and reports where a merge may leave them wrong.
 //!
 //! A merge runs without triggers, and never computes such a value. The rule 'sum' is right only if
-//! the merge makes every change of both sides exactly once. See docs/design/123-merge-rules.md.
+//! the merge makes every change of both sides exactly once. See
+//! docs/design/merges.md#rules-and-counters.
 
 mod assignments;
 

@@ -9,7 +9,7 @@
 //!   pruned: conflicts where the log no longer shows whether an id was reused
 //! ```
 //!
-//! See docs/design/125-row-identity-and-virtual-bases.md.
+//! See docs/design/merges.md#row-identity.
 
 pub mod alignment;
 pub mod ids;

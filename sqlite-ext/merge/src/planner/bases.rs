@@ -2,7 +2,7 @@
 //!
 //! The true ancestor is then a merge of the bases, which is not stored. Each of its rows comes from
 //! one of them, so a result on which all bases agree is also its result. Any other table is a
-//! conflict. See docs/design/080-merge-bases.md.
+//! conflict. See docs/design/merges.md#merge-bases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,4 +1,4 @@
-//! Proves renames between two snapshots. See docs/design/072-proving-renames.md.
+//! Proves renames between two snapshots. See docs/design/merges.md#renames.
 //!
 //! Two schemas alone only suggest a rename. A merge moves the other branch's values along it, so a
 //! rename counts only if the history or the caller confirms it. Any other change is a

@@ -6,7 +6,7 @@
 //!                                    ── documents: what the merged row needs ── SQL
 //! ```
 //!
-//! See docs/design/127-search-indexes-and-origin-snapshots.md.
+//! See docs/design/merges.md#search-indexes.
 
 mod documents;
 pub mod index;

@@ -1,5 +1,5 @@
 //! Reverts versions or merges a branch, in a store or in the file that it follows.
-//! See docs/design/118-repairing-a-followed-file.md.
+//! See docs/design/merges.md#undo.
 
 pub mod file;
 pub mod request;

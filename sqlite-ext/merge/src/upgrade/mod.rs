@@ -8,7 +8,8 @@
 //! ```
 //!
 //! The log has no statements, so the upgrade cannot be run on the base. Its result is derived from
-//! the two upgraded states (●) and the edits before them. See docs/design/126-releases.md.
+//! the two upgraded states (●) and the edits before them. See
+//! docs/design/merges.md#schema-versions.
 
 mod attribution;
 mod base;

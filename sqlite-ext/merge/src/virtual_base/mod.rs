@@ -2,7 +2,7 @@
 //!
 //! The result is a draft, so nothing is committed. If the bases conflict, they are merged under both
 //! policies, and `disputes` handles the values in which the two results differ. See
-//! docs/design/125-row-identity-and-virtual-bases.md.
+//! docs/design/merges.md#row-identity.
 
 pub mod disputes;
 

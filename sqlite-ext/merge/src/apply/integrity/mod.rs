@@ -1,5 +1,5 @@
 //! Makes the merged rows satisfy the constraints that both sides have, so that a policy always
-//! finishes. See docs/design/124-resolving-constraints.md.
+//! finishes. See docs/design/merges.md#constraints.
 //!
 //! ```text
 //! changes that a constraint rejects ── placement ──┐ united or withdrawn rows
