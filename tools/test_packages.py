@@ -146,8 +146,8 @@ class Wheel(Environment):
 import sqlite3, sqlite_maniac as m
 app = sqlite3.connect('app.db', isolation_level=None)
 app.executescript('PRAGMA journal_mode = WAL; CREATE TABLE t(id INTEGER PRIMARY KEY)')
-follower = m.connect('app.db.maniac')
-follower.execute("SELECT maniac_follow('app.db')").fetchall()
+capture = m.connect('app.db.maniac')
+capture.execute("SELECT maniac_follow('app.db')").fetchall()
 changes = m.changes(m.connect('app.db'), after=1, follow=True)
 for n in 7, 8:
     app.execute('INSERT INTO t VALUES (?)', [n])

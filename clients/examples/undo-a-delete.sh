@@ -10,7 +10,7 @@ commit "DELETE FROM orders"
 commit "INSERT INTO orders VALUES (2, 'grace')"
 
 version=$(maniac log app.db --op delete | cut -d ' ' -f 1)
-# Without a running follower, a version may hold several transactions, which --yes confirms.
+# Without a running capture, a version may hold several transactions, which --yes confirms.
 maniac revert app.db "$version" --apply --yes >/dev/null
 sqlite3 app.db "SELECT customer FROM orders"
 

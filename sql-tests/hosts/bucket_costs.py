@@ -146,8 +146,8 @@ def restored_file():
     fill(create(name="lost.db"), 1)
     maniac("backup", "lost.db", URL)
     maniac("restore", URL, "app.db")
-    follower = store().execute("SELECT file, state, journal_mode FROM maniac_follower").fetchall()
-    assert follower == [(os.path.realpath("app.db"), "stopped", "wal")], follower
+    capture = store().execute("SELECT file, state, journal_mode FROM maniac_capture").fetchall()
+    assert capture == [(os.path.realpath("app.db"), "stopped", "wal")], capture
     assert pathlib.Path("app.db.maniac/FOLLOWER").read_bytes()[16:32] == bytes(16), "the file was compared"
     fill(connect(), 1)
     assert_equal_to_file()

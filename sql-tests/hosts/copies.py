@@ -140,7 +140,7 @@ def a_schema_of_another_dialect():
     with Service():
         run("PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = sql || ' RANDOM ROWID'")
         assert maniac_json("log", "app.db")[0]["version"] == 2
-        assert maniac_json("status", "app.db")["follower"]["state"] == "following"
+        assert maniac_json("status", "app.db")["capture"]["state"] == "following"
     assert all(read(name)[100:] == read("app.db")[100:] for name in copies("foreign"))
     pathlib.Path("maniac.toml").write_text(f'[[database]]\nfile = "app.db"\nretention = "3 days"\nremote = "{BUCKET}"')
     with Service("serve", "maniac.toml") as service:

@@ -92,7 +92,7 @@ def damage_while_running(instance, db, name, rng):
     instance.started().until(lambda: is_uploaded(instance))
     commit(instance)
     print(eventually(lambda: damage(path, how, rng), retried=FileNotFoundError))
-    # To record this, the follower reads its copy of almost every page.
+    # To record this, the capture reads its copy of almost every page.
     db.execute("UPDATE cold SET n = 1 WHERE rowid % 10")
     commit(instance)
     if side == "store":

@@ -146,16 +146,16 @@ def handovers():
     assert first.exits(0).commits() | second.commits() | third.signal(SIGTERM).exits(0).commits() == restored()
 
 
-def followers_stand_by():
-    def follower(disk=None):
+def captures_stand_by():
+    def capture(disk=None):
         if not disk:
             maniac("restore", URL, (disk := Disk()).file)
         return Instance("--retention", "3 days", disk=disk, verb="follow")
 
     insert((disk := Disk()).file, "first")
-    owner = follower(disk).logs("following")
-    follower(disk).logs("following").signal(SIGTERM).exits(0)
-    idle, stale, busy = [follower().logs("standing by") for _ in range(3)]
+    owner = capture(disk).logs("following")
+    capture(disk).logs("following").signal(SIGTERM).exits(0)
+    idle, stale, busy = [capture().logs("standing by") for _ in range(3)]
     idle.signal(SIGTERM).exits(0)
     assert "holds the lease" in maniac("backup", idle.disk.file, URL, code=5)
     insert(busy.disk.file, "early")
@@ -166,7 +166,7 @@ def followers_stand_by():
     assert (restored(), *map(restored, histories())) == ({"first", "draining"}, {"first", "early"})
 
     owner = Instance(disk=disk, verb="follow").logs("following")
-    successor = follower().logs("standing by")
+    successor = capture().logs("standing by")
     disk.set_online(False)
     owner.signal(SIGSTOP)
     insert(successor.logs("following").disk.file, "new")

@@ -1,4 +1,4 @@
-"""The ways in which a follower could miss a commit, invent one, or harm the application."""
+"""The ways in which a capture could miss a commit, invent one, or harm the application."""
 
 import concurrent.futures
 import contextlib
@@ -93,7 +93,7 @@ def a_long_reader():
 def a_connection_per_request():
     create().close()
     with Service():
-        assert not WAL.exists() and not SHM.exists(), "the follower creates none of the application's files"
+        assert not WAL.exists() and not SHM.exists(), "the capture creates none of the application's files"
         for _ in range(300):
             with contextlib.closing(connect()) as db:
                 db.execute(fill(10, 3000))
@@ -103,12 +103,12 @@ def a_connection_per_request():
 
 def a_deleted_wal_is_read():
     create().close()
-    with Service() as follower:
+    with Service() as capture:
         for locking_mode in ["NORMAL", "EXCLUSIVE"] * 5:
             db = connect()
             db.executescript(f"PRAGMA locking_mode = {locking_mode}; SELECT count(*) FROM t")
             catch_up()
-            with follower.suspended():
+            with capture.suspended():
                 db.executescript(f"{fill(1)}; {fill(1)}; PRAGMA cache_size = 5; BEGIN; {fill(100)}")
                 db.close()
                 assert not WAL.exists() and not SHM.exists()
@@ -134,8 +134,8 @@ def a_wal_without_an_index():
 
 def an_invalid_commit_without_an_index():
     db = create("locking_mode = EXCLUSIVE")
-    with Service() as follower:
-        with follower.suspended():
+    with Service() as capture:
+        with capture.suspended():
             end = WAL.stat().st_size
             db.execute(fill(10))
             overwrite(WAL, bytes(16), end + 8)
@@ -162,7 +162,7 @@ def the_closed_file_is_the_applications():
         return db
 
     create().close()
-    with Service() as follower:
+    with Service() as capture:
         for step in (
             "db().execute(\"VACUUM INTO 'new.db'\"); os.rename('new.db', 'app.db')",
             "os.remove('app.db'); db().executescript('PRAGMA journal_mode = wal; CREATE TABLE u(v)')",
@@ -170,7 +170,7 @@ def the_closed_file_is_the_applications():
             "db().executescript('PRAGMA locking_mode = EXCLUSIVE; DELETE FROM t')",
         ):
             db = use()
-            with follower.suspended():
+            with capture.suspended():
                 db.close()
                 assert sorted(pathlib.Path().glob("app.db-*")) == [] and elsewhere(step).stderr == b""
             assert_equal_to_file()
@@ -201,8 +201,8 @@ def a_comparison_beside_commits():
 def a_commit_whose_fsync_failed():
     """Such a commit leaves valid frames that the index does not list."""
     db = create()
-    with Service() as follower:
-        with follower.suspended():
+    with Service() as capture:
+        with capture.suspended():
             header = read(SHM)[:96]
             elsewhere("db().execute(\"INSERT INTO t VALUES (1, 'failed')\")")
             overwrite(SHM, header)
@@ -218,10 +218,10 @@ def a_reset_index_without_events():
     reader = subprocess.Popen(["sqlite3", "app.db"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     print("SELECT count(*) FROM t;", file=reader.stdin, flush=True)
     reader.stdout.readline()
-    with Service(prefix=WITHOUT_INOTIFY) as follower:
-        assert "maniac: info:" in follower.first_line or any("maniac: info:" in line for line in follower.process.stderr)
+    with Service(prefix=WITHOUT_INOTIFY) as capture:
+        assert "maniac: info:" in capture.first_line or any("maniac: info:" in line for line in capture.process.stderr)
         catch_up()
-        with follower.suspended():
+        with capture.suspended():
             reader.kill()
             reader.wait()
             script = "PRAGMA locking_mode = EXCLUSIVE; INSERT INTO missed VALUES (1); PRAGMA wal_checkpoint(TRUNCATE)"
@@ -249,8 +249,8 @@ def spills_and_savepoints():
 def frames_without_a_checksum():
     """SQLite before 3.50.2 can commit frames whose salt and checksum are zero."""
     db = create()
-    with Service() as follower:
-        with follower.suspended():
+    with Service() as capture:
+        with capture.suspended():
             end = WAL.stat().st_size
             db.execute(fill(10))
             overwrite(WAL, bytes(16), end + 8)
@@ -291,10 +291,10 @@ def page_sizes():
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
 
-def commits_while_the_follower_is_down():
+def commits_while_the_capture_is_down():
     db = create()
-    with Service() as follower:
-        follower.kill()
+    with Service() as capture:
+        capture.kill()
     db.executescript("INSERT INTO t VALUES (1, 1); PRAGMA wal_checkpoint(TRUNCATE); INSERT INTO t VALUES (2, 2)")
     with Service():
         assert kinds() == ["schema", "resync"]
@@ -304,11 +304,11 @@ def commits_while_the_follower_is_down():
         assert kinds() == ["schema", "resync"], "an unchanged file makes no version"
 
 
-def a_suspended_follower():
+def a_suspended_capture():
     for journal_mode, expected in ("wal", ["transaction"] * 150), ("delete", ["resync"]):
-        with contextlib.closing(create(journal_mode=journal_mode)) as db, Service() as follower:
+        with contextlib.closing(create(journal_mode=journal_mode)) as db, Service() as capture:
             db.execute("PRAGMA busy_timeout = 0")
-            with follower.suspended():
+            with capture.suspended():
                 for _ in range(150):
                     db.execute(fill(10, 3000))
             assert kinds(1) == expected
@@ -324,11 +324,11 @@ def a_replaced_file():
             db.executescript(f"PRAGMA journal_mode = wal; CREATE TABLE {table} AS SELECT '{table}' AS v")
 
     create().close()
-    with Service() as follower, contextlib.closing(store()) as reader:
+    with Service() as capture, contextlib.closing(store()) as reader:
         assert value(reader, "SELECT count(*) FROM t") == 0
         for table, replace in ("renamed", os.rename), ("overwritten", shutil.move), ("in_place", None):
             prepare(table)
-            with follower.suspended():
+            with capture.suspended():
                 if replace:
                     subprocess.run("rm -f app.db-wal app.db-shm", shell=True, check=True)
                 subprocess.run("mv new.db app.db" if replace is os.rename else "cp new.db app.db; rm new.db", shell=True, check=True)
@@ -356,18 +356,18 @@ def an_overwrite_after_a_checkpoint():
 
 
 def an_overwrite_beside_a_checkpointed_wal():
-    """The follower sees the checkpoint and the overwrite as one change of the file."""
+    """The capture sees the checkpoint and the overwrite as one change of the file."""
     with contextlib.closing(create()) as db:
         db.executescript("INSERT INTO t VALUES (1, 'old'); CREATE TABLE u(v)")
     shutil.copy("app.db", "old.db")
     db = connect()
     value(db, "SELECT count(*) FROM t")
-    with Service() as follower:
+    with Service() as capture:
         for writes_again in (False, True, False):
             elsewhere("db().execute('UPDATE t SET v = random()')")
             assert value(db, "SELECT v FROM t") != "old"
             catch_up()
-            with follower.suspended():
+            with capture.suspended():
                 _, frames, checkpointed = db.execute("PRAGMA wal_checkpoint").fetchone()
                 assert frames == checkpointed > 0
                 subprocess.run(["cp", "old.db", "app.db"], check=True)
@@ -421,7 +421,7 @@ def a_crashed_application():
     with Service():
         assert value(store(), "SELECT count(*) FROM t") == 2
         db = connect()
-        assert value(db, "SELECT count(*) FROM t") == 2, "the follower must not make SQLite trust the old index"
+        assert value(db, "SELECT count(*) FROM t") == 2, "the capture must not make SQLite trust the old index"
         db.execute(fill(1))
         assert kinds(1) == ["transaction"]
         assert_equal_to_file()
@@ -430,8 +430,8 @@ def a_crashed_application():
 def a_torn_index_header():
     """A writer has died between the two copies of the header, so the next connection recovers."""
     db = create()
-    with Service() as follower:
-        with follower.suspended():
+    with Service() as capture:
+        with capture.suspended():
             db.execute(fill(1))
             header = read(SHM)[:48]
             elsewhere(f"db().execute('{fill(1)}')")
@@ -444,11 +444,11 @@ def a_torn_index_header():
 
 def a_recovery_that_takes_commits_back():
     db = create()
-    with Service() as follower:
+    with Service() as capture:
         end = WAL.stat().st_size
         db.execute("INSERT INTO t VALUES (1, 'lost')")
         catch_up()
-        with follower.suspended():
+        with capture.suspended():
             overwrite(WAL, bytes(16), end + 8)
             overwrite(SHM, bytes(96))
             elsewhere("c = db(); c.execute('INSERT INTO t VALUES (2, 2)'); c.execute('INSERT INTO t VALUES (3, 3)')")
@@ -461,13 +461,13 @@ def the_same_process_has_the_file_open():
         db = create(journal_mode=journal_mode)
         db.executescript("BEGIN IMMEDIATE; INSERT INTO t VALUES (1, 1)")
         for _ in range(20):
-            with contextlib.closing(connect(f"{STORE}?vfs=maniac")) as follower:
-                value(follower, "SELECT maniac_follow('app.db')")
+            with contextlib.closing(connect(f"{STORE}?vfs=maniac")) as capture:
+                value(capture, "SELECT maniac_follow('app.db')")
         assert b"locked" in elsewhere("db().execute('BEGIN IMMEDIATE')").stderr, "this process has kept its locks"
         assert open_paths().count(os.path.realpath("app.db")) <= 3, "descriptors are reused"
         db.execute("COMMIT")
         db.close()
-        assert not WAL.exists(), "a follower that has stopped holds no lock"
+        assert not WAL.exists(), "a capture that has stopped holds no lock"
         assert_equal_to_file()
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
@@ -477,9 +477,9 @@ def nothing_is_written():
     db.execute(fill(100))
     os.chmod("app.db", 0o640)
     before = [(read(name), os.stat(name).st_mtime_ns) for name in ("app.db", WAL, SHM)]
-    with Service() as follower:
+    with Service() as capture:
         catch_up()
-        written = set(map(os.path.basename, open_paths(follower.process.pid, writable=True)))
+        written = set(map(os.path.basename, open_paths(capture.process.pid, writable=True)))
         assert written and not written & {"app.db", WAL.name, SHM.name}, f"these are open for writing: {written}"
     assert before == [(read(name), os.stat(name).st_mtime_ns) for name in ("app.db", WAL, SHM)]
     assert os.stat(STORE).st_mode & 0o027 == 0, "the store is as private as the file"
@@ -502,17 +502,17 @@ def a_rollback_journal():
         assert kinds(1) == ["transaction"] * 3
         db.executescript(f"PRAGMA journal_mode = wal; {fill(1)}")
         assert_equal_to_file()
-        assert value(store(), "SELECT journal_mode FROM maniac_follower") == "wal"
+        assert value(store(), "SELECT journal_mode FROM maniac_capture") == "wal"
 
 
 def a_journal_says_what_to_read():
     def bytes_read():
-        return int(pathlib.Path(f"/proc/{follower.process.pid}/io").read_text().split()[1])
+        return int(pathlib.Path(f"/proc/{capture.process.pid}/io").read_text().split()[1])
 
     for auto_vacuum in 0, 1:
         db = create("secure_delete = OFF", f"auto_vacuum = {auto_vacuum}", journal_mode="delete")
         db.executescript(f"{fill(4000, 3000)}; DELETE FROM t WHERE id > 3000")
-        with Service() as follower:
+        with Service() as capture:
             before = bytes_read()
             for sql in [fill(2, 20_000), "DELETE FROM t WHERE id >= (SELECT max(id) - 2 FROM t)"] * 10:
                 db.executescript(f"BEGIN; {sql}")
@@ -546,13 +546,13 @@ def an_unprovable_state():
     with Service():
         db.executescript("BEGIN; UPDATE t SET v = zeroblob(900)")
         fails(catch_up, "--enable-wal")
-        assert maniac_json("status", "app.db", code=3)["follower"]["state"] == "error"
+        assert maniac_json("status", "app.db", code=3)["capture"]["state"] == "error"
         assert "lock" in maniac("follow", "app.db", "--once", "--enable-wal", code=1)
         db.execute("ROLLBACK")
         assert kinds(1) == []
         db.close()
         maniac("follow", "app.db", "--once", "--enable-wal")
-        assert maniac_json("status", "app.db")["follower"]["journal_mode"] == "wal"
+        assert maniac_json("status", "app.db")["capture"]["journal_mode"] == "wal"
         assert_equal_to_file()
 
 
@@ -568,7 +568,7 @@ def the_checks_are_repeated():
             ("cp app.db other.db; ln -sf other.db link.db", "now leads to"),
         ]:
             subprocess.run(change, shell=True, check=True)
-            eventually(lambda: text in (value(db, "SELECT last_error FROM maniac_follower") or ""))
+            eventually(lambda: text in (value(db, "SELECT last_error FROM maniac_capture") or ""))
             maniac("status", STORE, code=3)
             subprocess.run("rm -f app.db-tshm; ln -sf app.db link.db; cat >app.db", shell=True, input=original, check=True)
             assert kinds(1) == []
@@ -622,27 +622,27 @@ def another_page_size():
     with Service():
         db.executescript("PRAGMA page_size = 8192; VACUUM")
         fails(catch_up, "Follow it into a new store")
-        assert maniac_json("status", "app.db", code=3)["follower"]["state"] == "error"
+        assert maniac_json("status", "app.db", code=3)["capture"]["state"] == "error"
         db.executescript(f"PRAGMA page_size = 4096; VACUUM; {fill(1)}")
         assert_equal_to_file()
-        assert maniac_json("status", "app.db")["follower"]["state"] == "following"
+        assert maniac_json("status", "app.db")["capture"]["state"] == "following"
 
 
 def an_unrecorded_last_commit():
     db = create(journal_mode="delete")
-    with Service() as follower:
+    with Service() as capture:
         db.executescript("PRAGMA page_size = 8192; VACUUM")
-        follower.process.terminate()
-        assert follower.process.wait() == 1
+        capture.process.terminate()
+        assert capture.process.wait() == 1
 
 
-def an_unresponsive_follower():
+def an_unresponsive_capture():
     create().close()
-    with Service() as follower, contextlib.closing(store()) as db:
-        with follower.suspended():
-            eventually(lambda: value(db, "SELECT state FROM maniac_follower") == "unresponsive")
+    with Service() as capture, contextlib.closing(store()) as db:
+        with capture.suspended():
+            eventually(lambda: value(db, "SELECT state FROM maniac_capture") == "unresponsive")
             maniac("status", "app.db", code=3)
-        eventually(lambda: value(db, "SELECT state FROM maniac_follower") == "following")
+        eventually(lambda: value(db, "SELECT state FROM maniac_capture") == "following")
 
 
 def a_standby_takes_over():
@@ -656,17 +656,17 @@ def a_standby_takes_over():
 def a_replaced_directory():
     os.mkdir("data")
     create(name="data/app.db").close()
-    with Service("follow", "data/app.db") as follower:
-        with follower.suspended():
+    with Service("follow", "data/app.db") as capture:
+        with capture.suspended():
             subprocess.run("mv data old && cp -a old data", shell=True, check=True)
-        assert follower.process.wait() == 4, follower.process.stderr.read()
+        assert capture.process.wait() == 4, capture.process.stderr.read()
 
 
 def a_deleted_store():
     db = create()
-    with Service() as follower:
+    with Service() as capture:
         shutil.rmtree(STORE)
-        assert follower.process.wait() != 0
+        assert capture.process.wait() != 0
     db.close()
     assert not WAL.exists()
 

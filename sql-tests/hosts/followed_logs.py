@@ -1,6 +1,6 @@
 """Fuzzes the readers of WALs and journals, with SQLite's own recovery as the oracle.
 
-Each input is the log of a crashed application with random edits. The follower must record what
+Each input is the log of a crashed application with random edits. The capture must record what
 SQLite recovers, or refuse the file. MANIAC_SEED selects the edits.
 """
 
@@ -75,7 +75,7 @@ def check(journal_mode, suffix):
         assert not recovered or recovered == read(f"{name}.maniac?vfs=maniac"), f"input {number} differs"
         return bool(recovered)
 
-    # A refusal takes five seconds, in which the follower sleeps.
+    # A refusal takes five seconds, in which the capture sleeps.
     with concurrent.futures.ThreadPoolExecutor(25) as pool:
         compared = sum(pool.map(is_compared, range(INPUTS)))
     print(compared, "of", INPUTS, "inputs were compared")

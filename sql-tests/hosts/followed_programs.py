@@ -28,7 +28,7 @@ def fossil():
         run("commit", "-m", f"change {number}")
         mirror("CALL maniac_wait('app')")
         assert mirror("SELECT count(*) FROM app.event WHERE comment LIKE 'change %'") == [str(number + 1)]
-    assert mirror("SELECT journal_mode, state FROM maniac_follower('app')") == ["wal,following"]
+    assert mirror("SELECT journal_mode, state FROM maniac_capture('app')") == ["wal,following"]
     assert mirror("SELECT errors FROM maniac_status()") == ["0"]
     assert_equal_to_file()
     maniac("export", "app.db", "copy.fossil")

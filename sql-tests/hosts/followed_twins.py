@@ -1,7 +1,7 @@
-"""A random application runs alone, and again while a follower is frozen, killed and restarted.
+"""A random application runs alone, and again while a capture is frozen, killed and restarted.
 
 Results, errors and remaining files must be equal, except for the row that a checkpoint returns. The
-versions must be states that the application has committed, in their order. A follower that says it
+versions must be states that the application has committed, in their order. A capture that says it
 is current must have the last one. MANIAC_SEED selects the operations.
 """
 
@@ -38,7 +38,7 @@ def run(number, modes, directory, states="", before_exit=lambda mode: None):
     return lines + sorted(name for name in os.listdir(directory) if "maniac" not in name)
 
 
-class DisturbedFollower:
+class DisturbedCapture:
     def __init__(self, prefix):
         self.command = [*prefix, MANIAC, "follow", "app.db"]
         subprocess.run(["cc", "-shared", "-fPIC", "-o", "../stalls.so", ROOT / "sql-tests/hosts/stalls.c"], check=True)
@@ -64,11 +64,11 @@ class DisturbedFollower:
                 self.process.send_signal(signal.SIGCONT)
 
 
-class RestartedFollower(DisturbedFollower):
+class RestartedCapture(DisturbedCapture):
     """Mostly stops in order, so that the next one can skip the comparison."""
 
     def start(self):
-        with open("../follower.log", "a") as log:
+        with open("../capture.log", "a") as log:
             self.process = subprocess.Popen(self.command, stderr=log, env=next(self.environments) | {"MANIAC_LOG": "info"})
 
     def restart(self, how, pause):
@@ -84,18 +84,18 @@ class RestartedFollower(DisturbedFollower):
 
 def check_restarts(modes, prefix=()):
     os.environ["TWIN_RESTARTS"] = "1"
-    check(modes, prefix, RestartedFollower)
+    check(modes, prefix, RestartedCapture)
     # On a slow machine, these may be the only restarts that succeed.
     connect().executescript("SELECT count(*) FROM t").connection.close()
-    with open("../follower.log", "a") as log:
+    with open("../capture.log", "a") as log:
         for _ in range(2):
             subprocess.run([*prefix, MANIAC, "follow", "app.db", "--once"], check=True, stderr=log, env=os.environ | {"MANIAC_LOG": "info"})
-    log = pathlib.Path("../follower.log").read_text()
+    log = pathlib.Path("../capture.log").read_text()
     print(log.count("resuming"), "of", log.count("following started"), "starts have resumed")
     assert "resuming" in log and "differs from its store" not in log and "checked in full" not in log
 
 
-def check(modes, prefix=(), follower_type=DisturbedFollower):
+def check(modes, prefix=(), capture_type=DisturbedCapture):
     for directory in "oracle", "alone", "followed":
         os.mkdir(directory)
     os.chdir("followed")
@@ -121,12 +121,12 @@ def check(modes, prefix=(), follower_type=DisturbedFollower):
 
     assert not twins(0)()
     subprocess.run([*prefix, MANIAC, "follow", "app.db", "--once"], check=True)
-    follower = follower_type(prefix)
+    capture = capture_type(prefix)
     with concurrent.futures.ThreadPoolExecutor() as pool:
         try:
             for number in range(1, RUNS):
                 done, find_differences = threading.Event(), twins(number, before_exit)
-                disturbance = pool.submit(follower.disturb, random.Random(dice.random()), done)
+                disturbance = pool.submit(capture.disturb, random.Random(dice.random()), done)
                 assert not (differences := find_differences()), (number, differences[:3])
                 if dice.random() < 0.5:
                     assert_current()
@@ -134,8 +134,8 @@ def check(modes, prefix=(), follower_type=DisturbedFollower):
         finally:
             done.set()
             pool.shutdown()
-            follower.stop()
-    assert os.path.exists("../stalled"), "no follower was stalled"
+            capture.stop()
+    assert os.path.exists("../stalled"), "no capture was stalled"
 
     log, position = store().execute("SELECT version, kind FROM maniac_log").fetchall(), 0
     for version, kind in log:
@@ -146,8 +146,8 @@ def check(modes, prefix=(), follower_type=DisturbedFollower):
         position = states.index(state, position)
     counts = collections.Counter(kind for _, kind in log)
     print(len(set(states)), "states,", dict(counts))
-    # A follower that polls can miss every journal that is deleted, and then records comparisons.
-    assert counts["transaction"] > 0 or follower_type is RestartedFollower or IS_PORTABLE and modes == "delete" and len(log) > 1
+    # A capture that polls can miss every journal that is deleted, and then records comparisons.
+    assert counts["transaction"] > 0 or capture_type is RestartedCapture or IS_PORTABLE and modes == "delete" and len(log) > 1
 
 
 run_case(

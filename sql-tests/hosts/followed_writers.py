@@ -57,7 +57,7 @@ while True:
 """
 
 
-def check(journal_mode, kills_follower):
+def check(journal_mode, kills_capture):
     dice = random.Random(SEED)
     db = create("auto_vacuum = 2", journal_mode=journal_mode)
     db.execute(f"CREATE TABLE n AS SELECT 0 AS commits, ({DIGEST}) AS digest")
@@ -66,17 +66,17 @@ def check(journal_mode, kills_follower):
         arguments = [dice.choice(["sqlite3", "apsw"]), str(dice.random()), journal_mode]
         return subprocess.Popen([ROOT / ".venv/bin/python", "-c", WRITER, *arguments])
 
-    follower, writers, restarts = Service(), [start_writer(), start_writer()], 0
+    capture, writers, restarts = Service(), [start_writer(), start_writer()], 0
     reader = store()
     try:
         for _ in range(12):
             version = value(reader, "SELECT maniac_head()")
             eventually(lambda: value(reader, "SELECT maniac_head()") > version + (150 if journal_mode == "wal" else 10))
             assert all(writer.poll() is None for writer in writers), "a writer has failed"
-            if kills_follower and (dice.random() < 0.5 or not restarts):
-                follower.kill()
+            if kills_capture and (dice.random() < 0.5 or not restarts):
+                capture.kill()
                 time.sleep(dice.random() / 10)
-                follower, restarts = Service(), restarts + 1
+                capture, restarts = Service(), restarts + 1
             else:
                 writers[0].kill()
                 writers.pop(0).wait()
@@ -87,7 +87,7 @@ def check(journal_mode, kills_follower):
         value(db, "SELECT count(*) FROM n")
         assert_equal_to_file()
     finally:
-        for process in *writers, follower.process:
+        for process in *writers, capture.process:
             process.kill()
 
     log, commits = reader.execute("SELECT version, kind FROM maniac_log").fetchall(), 0
@@ -106,7 +106,7 @@ def check(journal_mode, kills_follower):
 run_case(
     {
         "killed_writers": lambda: check("wal", False),
-        "killed_followers": lambda: check("wal", True),
+        "killed_captures": lambda: check("wal", True),
         "rollback_journal": lambda: check("delete", True),
     }
 )

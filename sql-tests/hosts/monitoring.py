@@ -117,7 +117,7 @@ def service_health():
         db.execute("INSERT INTO t VALUES (1, 1)")
         assert health(url, 503).startswith("backup ")
         values = scrape(url)
-        assert (values["backup_up"], values["follower_up"], values["store_up"]) == ([0], [1], [1]), values
+        assert (values["backup_up"], values["capture_up"], values["store_up"]) == ([0], [1], [1]), values
         os.remove("bucket")
         os.rename("aside", "bucket")
         health(url, 200)

@@ -150,7 +150,7 @@ def without_duckdb():
     with mock.patch.dict(os.environ, MANIAC_DUCKDB="/none"), serving(DATABASE + MIRROR):
         assert "pip install duckdb-cli" in maniac("query", "app.db", COUNT, code=1)
         logged("pip install duckdb-cli")
-        eventually(lambda: scrape(URL)["follower_up"] == [1])
+        eventually(lambda: scrape(URL)["capture_up"] == [1])
         assert scrape(URL)["mirror_up"] == [0] and request(f"{URL}/healthz").status == 503
 
 
@@ -196,7 +196,7 @@ def out_of_memory():
     with serving(f"{DATABASE}{MIRROR}memory_limit = '16MB'\nsetup = [\"SET temp_directory = ''\"]", "app"):
         db.execute("WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 8000) INSERT INTO t(v) SELECT hex(zeroblob(2000)) FROM n")
         logged("error: mirror app: unavailable")
-        assert scrape(URL)["follower_up"] == [1]
+        assert scrape(URL)["capture_up"] == [1]
         db.execute("DELETE FROM t WHERE id > 2")
         assert eventually(lambda: one(COUNT, "--mirror", "app"), retried=AssertionError, interval=0.5) == 2
 

@@ -96,7 +96,7 @@ def a_late_file_and_a_late_bucket():
         logged("retrying")
         insert(2)
         eventually(lambda: ids(f"{STORE}?vfs=maniac") == [1, 2])
-        assert maniac_json("status", "app.db", code=3)["follower"]["state"] == "following"
+        assert maniac_json("status", "app.db", code=3)["capture"]["state"] == "following"
         set_reachable(True)
         logged("following app.db")
         maniac("status", "app.db")
@@ -124,13 +124,13 @@ def a_failed_last_upload():
 def a_deleted_working_directory():
     os.mkdir("gone")
     create(name="gone/app.db").close()
-    with subprocess.Popen([MANIAC, "follow", "app.db"], cwd="gone", stderr=subprocess.PIPE) as follower:
+    with subprocess.Popen([MANIAC, "follow", "app.db"], cwd="gone", stderr=subprocess.PIPE) as capture:
         try:
-            follower.stderr.readline()
+            capture.stderr.readline()
             eventually(lambda: not shutil.rmtree("gone"), retried=OSError)
-            assert follower.wait(120) != 0
+            assert capture.wait(120) != 0
         finally:
-            follower.kill()
+            capture.kill()
 
 
 def patterns():
@@ -163,7 +163,7 @@ def reloads():
             configure(kept + mistake)
             process.send_signal(signal.SIGHUP)
             logged("stays in effect", count)
-        assert scrape(dashboard_url())["follower_up"] == [1, 1, 1]
+        assert scrape(dashboard_url())["capture_up"] == [1, 1, 1]
         configure(kept + changed + remote + added)
         process.send_signal(signal.SIGHUP)
         logged("following", 5)

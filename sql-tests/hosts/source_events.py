@@ -16,7 +16,7 @@ from monitored import free_port
 from polling import eventually
 
 #: The sources whose consumers must refuse to continue after an event. All others must follow it.
-#: To the follower of a plain file, a restored or replaced file is one more commit.
+#: To the capture of a plain file, a restored or replaced file is one more commit.
 REFUSING = {
     "restore": {"store", "bucket"},
     "replace": {"store", "bucket", "cluster"},

@@ -1,5 +1,5 @@
-/* Preloaded into a follower: stalls it before a random few of its reads and metadata calls. A signal
- * mostly finds a follower asleep, whereas races need a pause between two calls of one poll. */
+/* Preloaded into a capture: stalls it before a random few of its reads and metadata calls. A signal
+ * mostly finds a capture asleep, whereas races need a pause between two calls of one poll. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdlib.h>

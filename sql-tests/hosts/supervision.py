@@ -92,11 +92,11 @@ def a_running_store_is_rebuilt():
 def a_store_that_was_made_writable_is_kept():
     instance = starts(configured("").started(), 1)
     store = f"{instance.disk.file}.maniac"
-    # A running follower refuses the change, so it is made between two workers.
+    # A running capture refuses the change, so it is made between two workers.
     child = worker(instance)
     instance.signal(SIGSTOP)
     os.kill(child, SIGKILL)
-    eventually(lambda: "stopped" in maniac("sql", store, "SELECT state FROM maniac_follower"))
+    eventually(lambda: "stopped" in maniac("sql", store, "SELECT state FROM maniac_capture"))
     maniac("sql", store, "SELECT maniac_follow(NULL)")
     maniac("sql", store, "INSERT INTO t(v) VALUES ('only in the store')")
     instance.signal(SIGCONT).logs("retrying").signal(SIGTERM).process.wait()

@@ -2,7 +2,7 @@
 
 Arguments: the library (sqlite3 or apsw), the seed, the journal modes, and "states" to print the
 digest of each committed state. It prints every result and error, and has no busy timeout.
-TWIN_RESTARTS makes the file large enough, and the pauses long enough, for a follower to resume.
+TWIN_RESTARTS makes the file large enough, and the pauses long enough, for a capture to resume.
 """
 
 import hashlib
@@ -33,7 +33,7 @@ class Application:
         for sql in statements:
             try:
                 rows = self.db.execute(sql).fetchall()
-                # A checkpoint may have to wait for the follower, as it would for any reader.
+                # A checkpoint may have to wait for the capture, as it would for any reader.
                 print(sql[:40], "" if "wal_checkpoint" in sql else rows)
             except self.library.Error as error:
                 print(sql[:40], "error", error)

@@ -348,7 +348,7 @@ def writer():
     assert outcome == [True]
 
 
-def random_histories(journal_mode="wal", follower=Service):
+def random_histories(journal_mode="wal", capture=Service):
     seed = int(os.environ.get("MANIAC_SEED", 1))
     rng, ids = random.Random(seed), itertools.count(100)
     db, history = fill(create(journal_mode=journal_mode)), []
@@ -366,7 +366,7 @@ def random_histories(journal_mode="wal", follower=Service):
         ])  # fmt: skip
 
     maniac("follow", "app.db", "--once")
-    with follower():
+    with capture():
         for case in range(int(os.environ.get("MANIAC_CASES", 15))):
             start, written, mistakes = catch_up(), set(), []
             for _ in range(rng.randint(1, 2)):
@@ -392,9 +392,9 @@ def random_histories_with_a_journal():
     random_histories("delete")
 
 
-def random_histories_without_a_follower():
+def random_histories_without_a_capture():
     """The command then reads the file itself, which must not release its SQLite's locks."""
-    random_histories(follower=contextlib.nullcontext)
+    random_histories(capture=contextlib.nullcontext)
 
 
 run_case(globals())

@@ -5,37 +5,37 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
-use maniac_follow::{FileFollower, FollowError};
+use maniac_follow::{FileCapture, FollowError};
 use maniac_store::Store;
 
 use crate::errors::{VfsError, VfsResult};
 
 /// A transaction sees every commit that the file had this long before it began.
 const MAX_STALENESS: Duration = Duration::from_millis(100);
-/// A wait fails if a follower in another process makes no progress for this long.
+/// A wait fails if a capture in another process makes no progress for this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time at which a store was last known to have all commits of its file.
 pub struct Freshness(Instant);
 
 impl Freshness {
-    /// Starts a follower, and waits until the store has the file's content.
-    pub fn follow(store: &Arc<Store>, file: &Path) -> VfsResult<(FileFollower, Freshness)> {
-        let follower = FileFollower::start(store, file, false).map_err(|error| not_current(store, &error))?;
-        Freshness::catch_up(store, &follower).map(|freshness| (follower, freshness))
+    /// Starts a capture, and waits until the store has the file's content.
+    pub fn follow(store: &Arc<Store>, file: &Path) -> VfsResult<(FileCapture, Freshness)> {
+        let capture = FileCapture::start(store, file, false).map_err(|error| not_current(store, &error))?;
+        Freshness::catch_up(store, &capture).map(|freshness| (capture, freshness))
     }
 
-    /// Waits for the follower, unless that was done very recently.
-    pub fn renew(&mut self, store: &Store, follower: &FileFollower) -> VfsResult<()> {
+    /// Waits for the capture, unless that was done very recently.
+    pub fn renew(&mut self, store: &Store, capture: &FileCapture) -> VfsResult<()> {
         if self.0.elapsed() >= MAX_STALENESS {
-            *self = Freshness::catch_up(store, follower)?;
+            *self = Freshness::catch_up(store, capture)?;
         }
         Ok(())
     }
 
-    fn catch_up(store: &Store, follower: &FileFollower) -> VfsResult<Freshness> {
+    fn catch_up(store: &Store, capture: &FileCapture) -> VfsResult<Freshness> {
         let start = Instant::now();
-        follower.catch_up(TIMEOUT, &mut |_, _| true).map_err(|error| not_current(store, &error))?;
+        capture.catch_up(TIMEOUT, &mut |_, _| true).map_err(|error| not_current(store, &error))?;
         Ok(Freshness(start))
     }
 }

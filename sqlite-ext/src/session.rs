@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use maniac_base::{BranchId, Kind};
-use maniac_follow::FileFollower;
+use maniac_follow::FileCapture;
 use maniac_merge::Conflict;
 use maniac_router::RouterState;
 use maniac_store::Store;
@@ -21,9 +21,9 @@ pub struct Session {
     pub database: Database,
     /// The conflicts of the last apply or merge.
     pub conflicts: Vec<Conflict>,
-    /// The follower that `maniac_follow` or `follow=` has started on this connection.
-    pub follower: Option<FileFollower>,
-    /// Set if transactions must not begin while that follower is behind.
+    /// The capture that `maniac_follow` or `follow=` has started on this connection.
+    pub capture: Option<FileCapture>,
+    /// Set if transactions must not begin while that capture is behind.
     freshness: Option<Freshness>,
     /// The thread that `maniac_sync` has started on this connection.
     pub background_sync: Option<BackgroundThread>,
@@ -38,17 +38,17 @@ impl Session {
         let following = request.follow.as_deref().map(|file| Freshness::follow(&store, file)).transpose()?;
         let database = Database::open(store, request)?;
         let sees_file = database.branch() == BranchId::MAIN && !database.is_at_fixed_version;
-        let (follower, freshness) = following.filter(|_| sees_file).unzip();
+        let (capture, freshness) = following.filter(|_| sees_file).unzip();
         let (conflicts, routed_tables) = Default::default();
-        Ok(Session { database, conflicts, follower, freshness, background_sync: None, routed_tables, router: None })
+        Ok(Session { database, conflicts, capture, freshness, background_sync: None, routed_tables, router: None })
     }
 
-    /// Raises the lock level. A new transaction first waits for the follower of `follow=`.
+    /// Raises the lock level. A new transaction first waits for the capture of `follow=`.
     pub fn lock(&mut self, level: i32, connection: Option<usize>) -> VfsResult<()> {
-        if let (Some(freshness), Some(follower)) = (&mut self.freshness, &self.follower)
+        if let (Some(freshness), Some(capture)) = (&mut self.freshness, &self.capture)
             && self.database.level() == ffi::SQLITE_LOCK_NONE
         {
-            freshness.renew(self.database.store(), follower)?;
+            freshness.renew(self.database.store(), capture)?;
         }
         self.database.lock(level, connection)
     }
@@ -66,7 +66,7 @@ impl Session {
 
     /// Stops the threads first, so that the final upload includes their commits.
     pub fn close(self) {
-        drop((self.background_sync, self.follower));
+        drop((self.background_sync, self.capture));
         self.database.close();
     }
 }

@@ -45,7 +45,7 @@ pub enum Command {
     /// Restore a file if necessary, and follow and upload it while an application runs
     #[command(after_help = examples(&["run app.db --remote s3://backups/app -- ./server", "run maniac.toml --handover -- ./server"]))]
     Run(Run),
-    /// Run the followers, uploads, mirrors, publishers and nodes of a TOML file, until interrupted
+    /// Run the captures, uploads, mirrors, publishers and nodes of a TOML file, until interrupted
     #[command(after_help = examples(&["serve /etc/maniac.toml", "serve maniac.toml --check"]))]
     Serve(Serve),
     /// Copy a plain SQLite file into a store, which is created if necessary
@@ -60,7 +60,7 @@ pub enum Command {
     /// Run a SELECT in DuckDB, on a mirror that has the newest commit
     #[command(after_help = examples(&["query app.db \"SELECT customer, sum(amount) FROM orders GROUP BY ALL\"", "query shop.maniac \"FROM orders\" --csv"]))]
     Query(Query),
-    /// Show a store's version, size, follower and bucket
+    /// Show a store's version, size, capture and bucket
     #[command(after_help = examples(&["status app.db", "status shop.maniac --json"]))]
     Status(Store),
     /// List the versions of a branch, newest first

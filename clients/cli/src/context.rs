@@ -101,7 +101,7 @@ impl Context {
                 ..error
             };
             let session = Session::new(database.branch("main")?);
-            if session.records("SELECT 1 FROM maniac_follower", [])?.is_empty() {
+            if session.records("SELECT 1 FROM maniac_capture", [])?.is_empty() {
                 return Err(advice(Failure::new(Kind::Input, format!("{} is no longer followed", path.display()))));
             }
             session.follow(path).map_err(advice)?;

@@ -51,7 +51,7 @@ fn upload_once(service: &Service, context: &Context, rebuilder: &mut Option<Rebu
     if uploads && !status.remote.is_null() {
         session.wait_for_upload()?;
     }
-    if let Some(corruption) = status.follower["corruption"].as_str() {
+    if let Some(corruption) = status.capture["corruption"].as_str() {
         return Err(Failure::new(FailureKind::Problem, corruption));
     }
     let version = session.head()?;
@@ -197,10 +197,10 @@ impl DatabaseService {
         (self.stage, self.service.replaces) = (Stage::Running, false);
         self.store.set_failure(None);
         release_cache(session)?;
-        if let Value::String(warning) = session.value("SELECT max(warning) FROM maniac_follower", [])? {
+        if let Value::String(warning) = session.value("SELECT max(warning) FROM maniac_capture", [])? {
             log(&self.context, "warning", &directory.display().to_string(), &warning);
         }
-        let (error, version) = ("SELECT max(last_error) FROM maniac_follower", session.head()?);
+        let (error, version) = ("SELECT max(last_error) FROM maniac_capture", session.head()?);
         match (&self.service.file, session.value(error, [])?) {
             (Some(_), Value::String(error)) => self.log.set(vec![error]),
             (Some(file), _) => self.log.started(&format!("following {} at version {version}", file.display())),
@@ -236,10 +236,10 @@ impl DatabaseService {
         {
             return Err(Failure::new(Kind::Corrupt, "the store must be rebuilt"));
         }
-        if follows && status.follower["state"] == "stopped" {
-            // A standby takes over at once. A follower that has ended starts again, or names the reason.
+        if follows && status.capture["state"] == "stopped" {
+            // A standby takes over at once. A capture that has ended starts again, or names the reason.
             return self.service.follow(session);
-        } else if follows && status.follower.is_null() && status.failure.is_none() {
+        } else if follows && status.capture.is_null() && status.failure.is_none() {
             let advice = self.rebuilder.as_ref().map_or("", |_| ". To continue from the file, pass --rebuild-store");
             let message = format!("the store was deleted, or has stopped following its file{advice}");
             return Err(Failure::new(Kind::NotFound, message));
@@ -407,9 +407,9 @@ fn check_history(session: &Session, ownership: &Ownership, rebuilder: &mut Optio
 
 /// Returns the current errors that a corrupt store can cause.
 fn store_errors(status: &StoreStatus) -> impl Iterator<Item = &str> {
-    let of_follower = Some(&status.follower["last_error"]).filter(|_| status.follower["state"] != "paused");
+    let of_capture = Some(&status.capture["last_error"]).filter(|_| status.capture["state"] != "paused");
     let others = [&status.store["checkpoint_error"], &status.remote["store_corruption"]];
-    let errors = of_follower.into_iter().chain(others).filter_map(Value::as_str);
+    let errors = of_capture.into_iter().chain(others).filter_map(Value::as_str);
     errors.chain(status.failure.as_ref().map(|failure| failure.message.as_str()))
 }
 

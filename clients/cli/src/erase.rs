@@ -29,7 +29,7 @@ pub fn run(context: &Context, args: &Erase) -> Result {
         glob::glob(&kept).into_iter().flatten().flatten().map(|path| item("corrupt store", &path, "delete it")),
     );
     if args.yes {
-        let files = session.records("SELECT file FROM maniac_follower", [])?;
+        let files = session.records("SELECT file FROM maniac_capture", [])?;
         for target in files.iter().map(|row| PathBuf::from(text(&row["file"]))).chain([store.to_owned()]) {
             Staging::discard(&target);
             let left = Some(staging::directory_for(&target)).filter(|path| path.exists());

@@ -55,7 +55,7 @@ pub fn run(context: &Context, args: &Log) -> Result {
         }
         terminal.flush()?;
         if args.store.is_file() {
-            // This records the file's commits even if no follower runs.
+            // This records the file's commits even if no capture runs.
             context.locate_current(&args.store)?;
         }
         let newest = session.value("SELECT maniac_wait_commit(?, '1 second')", [head])?.as_i64().unwrap_or(head);

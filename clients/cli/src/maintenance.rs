@@ -34,7 +34,7 @@ pub fn status(context: &Context, args: &Store) -> Result {
     let described = describe(&Session::new(database.read(None, None)?), database.path())?;
     let is_encrypted = Path::new(described.store["path"].as_str().unwrap_or_default()).join("KEY").exists();
     let rebuilt = RebuildReport::read(database.path());
-    let status = json!({"store": described.store, "follower": described.follower, "remote": described.remote, "cluster": described.cluster, "encrypted": is_encrypted, "rebuilt": rebuilt});
+    let status = json!({"store": described.store, "capture": described.capture, "remote": described.remote, "cluster": described.cluster, "encrypted": is_encrypted, "rebuilt": rebuilt});
     let field = |table: &str, column: &str| text(&status[table][column]);
     let megabytes = |columns: &[&str]| {
         let bytes: f64 = columns.iter().filter_map(|column| status["store"][column].as_f64()).sum();
@@ -61,8 +61,8 @@ pub fn status(context: &Context, args: &Store) -> Result {
         ),
         format!("Encrypted:  {}", if is_encrypted { "yes" } else { "no" }),
     ];
-    if !status["follower"].is_null() {
-        let [file, state, mode] = ["file", "state", "journal_mode"].map(|column| field("follower", column));
+    if !status["capture"].is_null() {
+        let [file, state, mode] = ["file", "state", "journal_mode"].map(|column| field("capture", column));
         lines.push(format!("Follows:    {file} ({state}, journal mode {mode})"));
     }
     if !status["remote"].is_null() {
@@ -78,11 +78,11 @@ pub fn status(context: &Context, args: &Store) -> Result {
             text(&node["role"])
         ));
     }
-    let warnings = ["follower", "remote"].into_iter().filter_map(|table| status[table]["warning"].as_str());
+    let warnings = ["capture", "remote"].into_iter().filter_map(|table| status[table]["warning"].as_str());
     lines.extend(warnings.map(|warning| format!("Warning:    {warning}")));
     lines.extend(described.unreachable_nodes().map(|problem| format!("Warning:    {problem}")));
     context.output.done(&lines.join("\n"), &status)?;
-    if status["follower"].is_null() && described.failure.is_none() && args.store.is_file() {
+    if status["capture"].is_null() && described.failure.is_none() && args.store.is_file() {
         let file = args.store.display();
         return Err(Failure::new(
             FailureKind::Problem,

@@ -80,7 +80,7 @@ impl StoreReader for SessionTables<'_> {
         let all = |table: &str| self.session.records(&format!("SELECT * FROM {table}"), []);
         let records = match *query {
             Query::Store => all("maniac_store"),
-            Query::Follower => all("maniac_follower"),
+            Query::Capture => all("maniac_capture"),
             Query::Remote => all("maniac_remote"),
             Query::Cluster => all("maniac_cluster"),
             Query::Migrations => all("maniac_migrations"),

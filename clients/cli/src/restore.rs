@@ -71,12 +71,12 @@ pub fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<V
             info("it has commits that the bucket lacks, so the file is restored from it");
             restore_from_store(context, store, &args.target)
         }
-        Some("behind") if follower_state(context, store)?.is_none_or(|state| state == "stopped") => {
+        Some("behind") if capture_state(context, store)?.is_none_or(|state| state == "stopped") => {
             info("the bucket has all its commits and newer ones, so it is replaced");
             with_new_store()
         }
         Some("behind") => {
-            let message = format!("{} is older than the bucket, and in use: stop its follower", store.display());
+            let message = format!("{} is older than the bucket, and in use: stop its capture", store.display());
             Err(Failure::new(Kind::Busy, message))
         }
         _ => {
@@ -97,7 +97,7 @@ pub fn restore_from_store(context: &Context, store: &Path, target: &Path) -> Res
     let file = StagedFile::begin(context, target)?;
     let version = file.export(store, None, utf8(store)?)?;
     file.publish()?;
-    if follower_state(context, store)?.is_some_and(|state| state == "stopped") {
+    if capture_state(context, store)?.is_some_and(|state| state == "stopped") {
         assign(context, store, target)?;
     }
     Ok(version)
@@ -105,7 +105,7 @@ pub fn restore_from_store(context: &Context, store: &Path, target: &Path) -> Res
 
 /// Like `restore_from_store`, but also makes a store follow the file that has followed none.
 pub fn restore_and_follow(context: &Context, store: &Path, target: &Path) -> Result {
-    if follower_state(context, store)?.is_some() {
+    if capture_state(context, store)?.is_some() {
         return restore_from_store(context, store, target).map(drop);
     }
     let file = StagedFile::begin(context, target)?;
@@ -171,7 +171,7 @@ impl Bucket<'_> {
     }
 
     /// Restores a version to the file. `new_store` gets the newest version, on top of which a
-    /// follower will record the file.
+    /// capture will record the file.
     fn restore_version(&self, at: Option<&str>, new_store: Option<&Path>) -> Result<Value> {
         let file = StagedFile::begin(self.context, &self.args.target)?;
         let download = file.staging.path(STORE);
@@ -267,8 +267,8 @@ pub fn rename(from: &Path, to: &Path) -> Result {
 }
 
 /// Returns `None` if the store follows no file.
-fn follower_state(context: &Context, store: &Path) -> Result<Option<String>> {
-    let read = || context.read_store(store)?.value("SELECT max(state) FROM maniac_follower", []);
+fn capture_state(context: &Context, store: &Path) -> Result<Option<String>> {
+    let read = || context.read_store(store)?.value("SELECT max(state) FROM maniac_capture", []);
     Ok(read().map_err(not_empty)?.as_str().map(str::to_owned))
 }
 

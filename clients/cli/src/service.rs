@@ -126,10 +126,10 @@ impl Service {
         session.value(sql, [utf8(file)?]).map(drop)
     }
 
-    /// Like `record`, but ignores a failure if the follower keeps trying and may overcome it.
+    /// Like `record`, but ignores a failure if the capture keeps trying and may overcome it.
     pub fn follow(&self, session: &Session) -> Result {
         let Err(failure) = self.record(session) else { return Ok(()) };
-        let is_running = || session.value("SELECT state != 'stopped' FROM maniac_follower", []).is_ok_and(|is| is == 1);
+        let is_running = || session.value("SELECT state != 'stopped' FROM maniac_capture", []).is_ok_and(|is| is == 1);
         if (failure.is(Kind::Busy) || failure.is(Kind::Full)) && is_running() { Ok(()) } else { Err(failure) }
     }
 

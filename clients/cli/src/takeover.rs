@@ -190,7 +190,7 @@ impl Takeover {
     /// Fails if a successor would miss this instance's last commits.
     pub fn check_handover(&self) -> Result {
         const ERRORS: &str = "SELECT max(last_error) FROM (SELECT last_error FROM maniac_remote UNION ALL \
-                              SELECT last_error FROM maniac_follower WHERE state IN ('paused', 'error'))";
+                              SELECT last_error FROM maniac_capture WHERE state IN ('paused', 'error'))";
         if !self.has_store() {
             return Ok(());
         }
@@ -294,7 +294,7 @@ impl Takeover {
         let comparison = self.ownership.compare(&store)?;
         let continues = matches!(comparison, Comparison::Equal | Comparison::Ahead);
         let recorded = match recorded {
-            // The application may have enough space, and the follower resumes when it has too.
+            // The application may have enough space, and the capture resumes when it has too.
             Err(failure) if continues && failure.is(Kind::Full) => None,
             recorded => recorded?,
         };

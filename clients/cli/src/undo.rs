@@ -19,7 +19,7 @@ const MAX_BUSY_PAUSES: i32 = 10_000;
 
 /// Returns the file that the session's branch follows.
 pub fn followed_file(session: &Session) -> Result<Option<String>> {
-    let file = session.value("SELECT max(file) FROM maniac_follower WHERE maniac_branch() = 'main'", [])?;
+    let file = session.value("SELECT max(file) FROM maniac_capture WHERE maniac_branch() = 'main'", [])?;
     Ok(file.as_str().map(str::to_owned))
 }
 
@@ -59,7 +59,7 @@ pub fn lock_risk(session: &Session, path: &str) -> Result<Option<String>> {
     }
     // SQLite's VFSes without POSIX locks have no shared memory, so they use a rollback journal, or
     // a WAL without an index file.
-    let is_wal = session.value("SELECT journal_mode FROM maniac_follower", [])? == "wal";
+    let is_wal = session.value("SELECT journal_mode FROM maniac_capture", [])? == "wal";
     let risk = "The file is not in WAL mode, or is locked exclusively, so a writer may lack POSIX locks (nolock=1, \
                 unix-dotfile, unix-flock, sql.js), and a second writer would corrupt it. If the application is \
                 stopped or uses SQLite's default locks, add --assume-locks";

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_follow::{FileFollower, FollowError, default_store, is_plain_file};
+use maniac_follow::{FileCapture, FollowError, default_store, is_plain_file};
 use maniac_store::{KeyChoice, Store};
 
 use maniac_model::error::{Error, Result};
 
-/// An attach fails if a follower in another process makes no progress for this long.
+/// An attach fails if a capture in another process makes no progress for this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the default store of a plain file if it has one, and otherwise `location`.
@@ -23,19 +23,19 @@ pub fn store_of(location: String) -> String {
 ///
 /// # Errors
 /// Fails if the file or the store is unsuitable or cannot be read.
-pub fn follow(file: &str, directory: &str, keyfile: Option<&str>) -> Result<Arc<FileFollower>> {
+pub fn follow(file: &str, directory: &str, keyfile: Option<&str>) -> Result<Arc<FileCapture>> {
     let key = KeyChoice::of_parameter(keyfile);
-    let store = maniac_follow::open_store(Path::new(file), Path::new(directory), &key).map_err(of_follower)?;
-    let follower = start_following(&store, file)?;
-    follower.catch_up(TIMEOUT, &mut |_, _| true).map_err(of_follower)?;
-    Ok(follower)
+    let store = maniac_follow::open_store(Path::new(file), Path::new(directory), &key).map_err(of_capture)?;
+    let capture = start_following(&store, file)?;
+    capture.catch_up(TIMEOUT, &mut |_, _| true).map_err(of_capture)?;
+    Ok(capture)
 }
 
-/// Starts a follower, and returns at once.
-pub(super) fn start_following(store: &Arc<Store>, file: &str) -> Result<Arc<FileFollower>> {
-    FileFollower::start(store, Path::new(file), false).map(Arc::new).map_err(of_follower)
+/// Starts a capture, and returns at once.
+pub(super) fn start_following(store: &Arc<Store>, file: &str) -> Result<Arc<FileCapture>> {
+    FileCapture::start(store, Path::new(file), false).map(Arc::new).map_err(of_capture)
 }
 
-pub(super) fn of_follower(error: FollowError) -> Error {
+pub(super) fn of_capture(error: FollowError) -> Error {
     Error::with_kind(error.kind(), error)
 }

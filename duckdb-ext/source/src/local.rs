@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, Kind, PageSource, Presence, SourceKind, Version};
 use maniac_diff::{Readable, Trees, match_tables};
-use maniac_follow::FileFollower;
+use maniac_follow::FileCapture;
 use maniac_history::{Bookmark, commit_time, named_head, sound_schema_of};
 use maniac_sqlite_format::{Database, FormatError, RecordFields, RowLayout, Schema, Selection, Table, full_payload};
 use maniac_store::{StoreError, VersionRef};
 
 use super::commits::{LocalBacklog, LocalCommits, difference};
-use super::follow::of_follower;
+use super::follow::of_capture;
 use super::key::resolve;
 use super::scan::{PageScan, layout_of};
 use super::store::{LocalSource, of_store};
@@ -31,7 +31,7 @@ use maniac_remote::Freshness;
 const ROWS_PER_THREAD: usize = 256;
 
 /// Opens a branch of the directory, bucket or cluster at `location`. A new kind of source is added
-/// here. The source keeps `follower` running, and waits for it when it catches up.
+/// here. The source keeps `capture` running, and waits for it when it catches up.
 ///
 /// # Errors
 /// Fails as [`LocalSource::open`] does.
@@ -39,10 +39,10 @@ pub fn open(
     location: &str,
     branch: &str,
     keyfile: Option<&str>,
-    follower: Option<Arc<FileFollower>>,
+    capture: Option<Arc<FileCapture>>,
 ) -> Result<Arc<dyn Source>> {
     let mut source = LocalSource::open(location, branch, keyfile)?;
-    source.follower = follower;
+    source.capture = capture;
     Ok(Arc::new(source))
 }
 
@@ -63,12 +63,12 @@ impl Source for LocalSource {
 
     fn catch_up(&self, timeout: Duration) -> Result<()> {
         self.check_location()?;
-        let followed = match &self.follower {
+        let followed = match &self.capture {
             _ if self.branch != BranchId::MAIN => Ok(()),
-            Some(follower) => follower.catch_up(timeout, &mut |_, _| true),
+            Some(capture) => capture.catch_up(timeout, &mut |_, _| true),
             None => maniac_follow::catch_up(&self.store(), timeout),
         };
-        followed.map_err(of_follower)?;
+        followed.map_err(of_capture)?;
         if self.identity.kind() == SourceKind::Bucket {
             let polled = Freshness::new(Some(Duration::ZERO)).wait(&self.store(), &self.identity.location);
             polled.map_err(|error| Error::with_kind(error.kind(), error.to_string()))?;
@@ -78,7 +78,7 @@ impl Source for LocalSource {
     }
 
     fn check_contact(&self) -> Result<()> {
-        self.follower.as_ref().map_or(Ok(()), |follower| follower.check()).map_err(of_follower)?;
+        self.capture.as_ref().map_or(Ok(()), |capture| capture.check()).map_err(of_capture)?;
         let (store, location) = (self.store(), &self.identity.location);
         match (self.identity.kind() == SourceKind::Bucket).then(|| maniac_remote::replica_failure(&store)).flatten() {
             Some(failure) => Err(Error::with_kind(

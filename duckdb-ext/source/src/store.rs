@@ -8,13 +8,13 @@ use maniac_base::{BranchId, Kind, Presence, SourceKind, SourceName, Version};
 use maniac_cluster::{Location, open_read_replica};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
-use maniac_follow::FileFollower;
+use maniac_follow::FileCapture;
 use maniac_history::relations;
 use maniac_history::{Bookmark, HistoryError, Stream};
 use maniac_store::{KeyChoice, LogError, Snapshot, Store, StoreError};
 use parking_lot::RwLock;
 
-use super::follow::of_follower;
+use super::follow::of_capture;
 use super::records::Records;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Identity, Source};
@@ -41,7 +41,7 @@ pub struct LocalSource {
     pub(super) identity: Identity,
     pub(super) records: Arc<Records>,
     /// Set if the source was attached as a plain file, which is followed while the source exists.
-    pub(super) follower: Option<Arc<FileFollower>>,
+    pub(super) capture: Option<Arc<FileCapture>>,
 }
 
 impl LocalSource {
@@ -64,7 +64,7 @@ impl LocalSource {
         let path = identity.directory.and(std::path::absolute(location).ok());
         let link = path.filter(|path| path != store.path()).map(Arc::from);
         let (opened, keyfile) = (Arc::new(RwLock::new(Opened { stream, timeline: 0 })), keyfile.map(Arc::from));
-        Ok(LocalSource { opened, keyfile, link, branch: branch.id, identity, records: Arc::default(), follower: None })
+        Ok(LocalSource { opened, keyfile, link, branch: branch.id, identity, records: Arc::default(), capture: None })
     }
 
     /// Returns another branch of the same store.
@@ -187,12 +187,12 @@ pub fn relation(location: &str, keyfile: Option<&str>, read: StoreRelation) -> R
     Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
 }
 
-/// Returns the rows of `maniac_follower`.
+/// Returns the rows of `maniac_capture`.
 ///
 /// # Errors
 /// Fails if the store cannot be opened or read.
-pub fn follower(location: &str, keyfile: Option<&str>) -> Result<Rows> {
-    let rows = maniac_follow::follower(&open_store(location, keyfile, false)?).map_err(of_follower)?;
+pub fn capture(location: &str, keyfile: Option<&str>) -> Result<Rows> {
+    let rows = maniac_follow::capture(&open_store(location, keyfile, false)?).map_err(of_capture)?;
     Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
 }
 

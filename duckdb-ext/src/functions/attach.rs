@@ -13,7 +13,7 @@ use super::reattach::{self, rows};
 use super::shared_resources::SharedResources;
 use super::{iceberg, limits, tier_rules};
 use crate::instance::Instance;
-use maniac_follow::{FileFollower, default_store, is_plain_file};
+use maniac_follow::{FileCapture, default_store, is_plain_file};
 use maniac_host::{Args, CatalogCache, Field, Function, Kind, Parameter, Rows, Session};
 use maniac_mirror::{BatchOptions, CopyProgress, Mirror, MirrorOptions, RouteServer, TierRole};
 use maniac_model::config::stored_config_error;
@@ -110,11 +110,11 @@ pub fn attach_with(
     let selection = Selection { tables: args.texts("tables"), exclude: args.texts("exclude_tables") };
     let on_mismatch = on_mismatch(args)?;
     let branch = maniac_source::branch_of(&given, args.text("branch"))?;
-    let (location, follower) =
+    let (location, capture) =
         shared.map_or_else(|| follow_if_plain(instance, &given, args), |_| Ok((given.clone(), None)))?;
     let open = || match shared {
         Some(shared) => shared.open(instance, &location, &branch, keyfile.as_deref()),
-        None => maniac_source::open(&location, &branch, keyfile.as_deref(), follower.clone()),
+        None => maniac_source::open(&location, &branch, keyfile.as_deref(), capture.clone()),
     };
     let source = open()?;
     let schema = args.text("schema").unwrap_or_else(|| default_name(&given, &branch));
@@ -236,8 +236,8 @@ pub fn check_lake_options(args: &Args, has_lake: bool) -> Result<()> {
     Ok(())
 }
 
-/// Returns the location of the store. For a plain SQLite file, also starts its follower.
-fn follow_if_plain(instance: &Instance, given: &str, args: &Args) -> Result<(String, Option<Arc<FileFollower>>)> {
+/// Returns the location of the store. For a plain SQLite file, also starts its capture.
+fn follow_if_plain(instance: &Instance, given: &str, args: &Args) -> Result<(String, Option<Arc<FileCapture>>)> {
     let directory = match (is_plain_file(Path::new(given)), args.text("store_dir")) {
         (false, None) => return Ok((given.to_owned(), None)),
         (false, Some(_)) => {
@@ -247,8 +247,8 @@ fn follow_if_plain(instance: &Instance, given: &str, args: &Args) -> Result<(Str
         (true, Some(directory)) => directory,
     };
     access::check(instance, &directory)?;
-    let follower = maniac_source::follow(given, &directory, args.text("keyfile").as_deref())?;
-    Ok((directory, Some(follower)))
+    let capture = maniac_source::follow(given, &directory, args.text("keyfile").as_deref())?;
+    Ok((directory, Some(capture)))
 }
 
 /// Returns the catalog and schema of the mirror, and for a tiered mirror the link to its lake.

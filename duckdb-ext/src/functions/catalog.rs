@@ -72,7 +72,7 @@ static TABLES: &[&Function<Instance>] = &[
     &history::TAGS,
     &history::FSCK,
     &history::REMOTE,
-    &history::FOLLOWER,
+    &history::CAPTURE,
     &history::ABOUT,
     &history::TABLES,
     &FUNCTIONS,

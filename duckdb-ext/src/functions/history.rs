@@ -112,9 +112,9 @@ pub static REMOTE: Function<Instance> = relation_function!(relations::REMOTE, &[
     read_relation(instance, args, relations::remote)
 });
 
-pub static FOLLOWER: Function<Instance> =
-    relation_function!(maniac_follow::FOLLOWER, &[STORE, KEYFILE], |instance, args| {
-        read_store(instance, args, maniac_source::follower)
+pub static CAPTURE: Function<Instance> =
+    relation_function!(maniac_follow::CAPTURE, &[STORE, KEYFILE], |instance, args| {
+        read_store(instance, args, maniac_source::capture)
     });
 
 pub static ABOUT: Function<Instance> =

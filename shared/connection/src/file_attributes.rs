@@ -21,7 +21,7 @@ const FLAGS: usize = LABEL.end;
 const HAS_ACCESS: u8 = 1;
 const HAS_WAL: u8 = 2;
 
-/// Returns the file's access and its blocked bits, unless another writer than the follower has
+/// Returns the file's access and its blocked bits, unless another writer than the capture has
 /// committed this version.
 pub fn access(page: &[u8]) -> Option<(Access, u32)> {
     let [user, group, mode, counter] = [0, 4, 8, 12].map(|offset| u32_at(page, LABEL.start + offset));

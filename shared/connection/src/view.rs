@@ -100,7 +100,7 @@ impl View {
         self.newest()
     }
 
-    /// Fails if the branch follows a plain file. A follower begins with a commit, so the setting is
+    /// Fails if the branch follows a plain file. A capture begins with a commit, so the setting is
     /// not read again while this connection has made the newest one.
     pub fn check_not_followed(&self) -> Result<(), ConnectionError> {
         if self.branch != BranchId::MAIN || self.last_commit == Some(self.store.head()) || self.store.is_replica() {

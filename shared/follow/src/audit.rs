@@ -1,7 +1,7 @@
 //! Compares a followed file with its store from any process, without a lock.
 //!
 //! A page may differ because it is being written. It counts only if it differs in the same way
-//! after the follower has caught up several times.
+//! after the capture has caught up several times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,10 +13,10 @@ use maniac_connection::ConnectionError;
 use maniac_disk::os::LockMode;
 use maniac_store::{Snapshot, Store};
 
+use crate::capture::FileCapture;
 use crate::error::{FollowError, Result};
 use crate::files::app_file::{AppFile, Role};
 use crate::files::database::{DatabaseFile, DatabaseHeader};
-use crate::follower::FileFollower;
 use crate::rollback::freelist::parse_trunk;
 use crate::rollback::journal_file::MAGIC;
 use crate::wal::log_file::WalFile;
@@ -31,18 +31,18 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// `Busy` if a transaction hides the file's content for a minute, `Interrupted` if `progress`
-/// returns false, or an error of [`FileFollower::catch_up`].
+/// returns false, or an error of [`FileCapture::catch_up`].
 pub fn first_difference(
     store: &Arc<Store>,
     file: &Path,
     progress: &dyn Fn(u64, u64) -> bool,
 ) -> Result<Option<PageNo>> {
-    let follower = FileFollower::start(store, file, false)?;
+    let capture = FileCapture::start(store, file, false)?;
     // The checksums in the file and in the store of each page that has differed in every round.
     let mut suspects: Option<BTreeMap<u32, [u64; 2]>> = None;
     let (mut confirmations, mut deadline) = (0, None);
     while confirmations < CONFIRMATIONS && !suspects.as_ref().is_some_and(BTreeMap::is_empty) {
-        follower.catch_up(TIMEOUT, &mut |_, _| progress(0, 0))?;
+        capture.catch_up(TIMEOUT, &mut |_, _| progress(0, 0))?;
         let (database, (_, head)) = (DatabaseFile::open(file)?, store.newest_snapshot(BranchId::MAIN)?);
         let Some(format) = database.header()? else { return Ok(None) };
         let (skipped, was_written) = (skipped_pages(file, &head)?, is_being_written(&database, &format)?);

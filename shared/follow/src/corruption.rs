@@ -42,7 +42,7 @@ pub struct CorruptionMonitor {
 
 impl CorruptionMonitor {
     pub fn new(store: &Store, status: Arc<StatusFile>) -> Result<CorruptionMonitor> {
-        // An earlier follower may have been killed during a check.
+        // An earlier capture may have been killed during a check.
         status.set_checked(0, 0)?;
         let condition = match read_reason(store)? {
             Some(_) => Condition::Corrupt { checked: None, next_check: Instant::now() },
@@ -51,7 +51,7 @@ impl CorruptionMonitor {
         Ok(CorruptionMonitor { condition, status })
     }
 
-    /// Accepts an earlier follower's check of the head.
+    /// Accepts an earlier capture's check of the head.
     pub fn adopt(&mut self, structure: Structure) {
         if !self.is_corrupt() {
             self.condition = Condition::Sound(structure);

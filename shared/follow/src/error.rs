@@ -20,14 +20,14 @@ pub enum FollowError {
     /// The file or the store is unsuitable.
     #[error("{} cannot be followed: {reason}", path.display())]
     Refused { path: PathBuf, reason: String },
-    /// The file has no consistent state at the moment. The follower reports this only if it lasts.
+    /// The file has no consistent state at the moment. The capture reports this only if it lasts.
     #[error("{} cannot be read: {reason}", path.display())]
     Busy { path: PathBuf, reason: &'static str },
-    /// An error that the follower has reported, possibly from another process.
+    /// An error that the capture has reported, possibly from another process.
     #[error("{message}")]
     Reported { kind: Kind, message: String },
     #[error(
-        "the follower of {} has not answered in time: check whether its process is suspended, or wait longer",
+        "the capture of {} has not answered in time: check whether its process is suspended, or wait longer",
         store.display()
     )]
     Timeout { store: PathBuf },

@@ -13,7 +13,7 @@ const WRITE_LOCK: u64 = 120;
 
 /// The metadata of a database file and its WAL.
 ///
-/// If a follower has caught up after the fingerprint was taken, its store has every commit for as
+/// If a capture has caught up after the fingerprint was taken, its store has every commit for as
 /// long as [`FileFingerprint::is_current`] returns true.
 pub struct FileFingerprint {
     paths: [PathBuf; 2],

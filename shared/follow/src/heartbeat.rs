@@ -1,4 +1,4 @@
-//! Shows other processes that a follower is working, while one of its steps takes long.
+//! Shows other processes that a capture is working, while one of its steps takes long.
 //!
 //! The evidence is the CPU time of the step's thread. It advances with each slow write and each
 //! attempt to take a lock, and stands still if the thread is suspended or stuck in a system call.
@@ -39,7 +39,7 @@ impl PeriodicCheck for Heartbeat {
             earlier.is_some() && earlier < *time
         });
         if has_worked && let Err(error) = self.status.record_work() {
-            tracing::warn!(%error, "cannot update the follower's state");
+            tracing::warn!(%error, "cannot update the capture's state");
         }
     }
 }

@@ -12,11 +12,11 @@
 #![warn(missing_docs)]
 
 mod audit;
+mod capture;
 mod corruption;
 mod error;
 mod files;
 mod fingerprint;
-mod follower;
 mod heartbeat;
 mod location;
 mod page_links;
@@ -35,8 +35,8 @@ mod wal;
 mod worker;
 
 pub use audit::first_difference;
+pub use capture::{FileCapture, catch_up, default_store, is_plain_file, open_store, unfollow};
 pub use error::FollowError;
 pub use fingerprint::FileFingerprint;
-pub use follower::{FileFollower, catch_up, default_store, is_plain_file, open_store, unfollow};
-pub use relation::{FOLLOWER, follower};
+pub use relation::{CAPTURE, capture};
 pub use status_file::Phase;

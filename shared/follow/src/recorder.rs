@@ -19,11 +19,11 @@ use crate::structure::Structure;
 const SPILL_STEP_BYTES: u64 = 1 << 20;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The follower's only way to write to its store.
+/// The capture's only way to write to its store.
 ///
 /// Its methods fail as those of [`PageWriter`] do, and with the kind `Full` before a write would
 /// leave less than `min_free`. After an error, the recorder must be dropped. Corruption in the file
-/// is no error: the version is recorded, and `maniac_follower` reports it.
+/// is no error: the version is recorded, and `maniac_capture` reports it.
 pub struct Recorder {
     store: Arc<Store>,
     writer: PageWriter,
@@ -58,7 +58,7 @@ impl Recorder {
         self.monitor.structure()
     }
 
-    /// Accepts an earlier follower's check of the head.
+    /// Accepts an earlier capture's check of the head.
     pub fn adopt(&mut self, structure: Structure) {
         self.monitor.adopt(structure);
     }

@@ -1,4 +1,4 @@
-//! `maniac_follower`: the followed file and the state of its follower.
+//! `maniac_capture`: the followed file and the state of its capture.
 
 use std::sync::Arc;
 
@@ -7,18 +7,18 @@ use maniac_disk::Open;
 use maniac_history::relations::{Field, Relation, Rows, Type};
 use maniac_store::{Store, Task, TaskLock};
 
+use crate::capture::is_running;
 use crate::corruption;
 use crate::error::FollowError;
-use crate::follower::is_running;
 use crate::location::file_system_warning;
 use crate::status_file::StatusFile;
 
-/// A follower without a heartbeat for this long is suspended, or blocked by its disk.
+/// A capture without a heartbeat for this long is suspended, or blocked by its disk.
 const HEARTBEAT_TIMEOUT_NS: u64 = 15_000_000_000;
 
-/// The declaration of `maniac_follower`.
-pub const FOLLOWER: Relation = Relation {
-    name: "maniac_follower",
+/// The declaration of `maniac_capture`.
+pub const CAPTURE: Relation = Relation {
+    name: "maniac_capture",
     description: "Reports the plain SQLite file that the store follows, if any.",
     columns: &[
         ("file", Type::Text),
@@ -30,11 +30,11 @@ pub const FOLLOWER: Relation = Relation {
     ],
 };
 
-/// Returns the row of `maniac_follower`, or none if the store follows no file.
+/// Returns the row of `maniac_capture`, or none if the store follows no file.
 ///
 /// # Errors
 /// `Io` or `Store` if the store's files cannot be read.
-pub fn follower(store: &Arc<Store>) -> Result<Rows, FollowError> {
+pub fn capture(store: &Arc<Store>) -> Result<Rows, FollowError> {
     let Some(file) = store.followed_file().path()? else { return Ok(Box::new(std::iter::empty())) };
     let status = StatusFile::open(store, Open::Read)?.read()?;
     let corruption = corruption::describe(store, &file)?;

@@ -1,4 +1,4 @@
-//! Gives a follower a thread only while it has work. One thread checks all idle followers.
+//! Gives a capture a thread only while it has work. One thread checks all idle captures.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -79,7 +79,7 @@ impl<J: Job> Scheduled<J> {
             let scheduled = self.clone();
             match Os.spawn("maniac-follow", Box::new(move || scheduled.run())) {
                 Ok(()) => timing.has_thread = true,
-                Err(error) => tracing::warn!(%error, "cannot start a follower's thread; retrying"),
+                Err(error) => tracing::warn!(%error, "cannot start a capture's thread; retrying"),
             }
         }
     }

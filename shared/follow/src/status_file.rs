@@ -1,6 +1,6 @@
-//! The file `FOLLOWER`, through which any process can wait for the follower and read its state.
+//! The file `FOLLOWER`, through which any process can wait for the capture and read its state.
 //!
-//! A caller increments the request number. The follower copies it to the answer number once it has
+//! A caller increments the request number. The capture copies it to the answer number once it has
 //! recorded everything that was committed before, or has failed to. Integers are little-endian.
 
 use std::path::PathBuf;
@@ -33,11 +33,11 @@ mod at {
 /// The work for which a caller is waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// The follower compares the file with the store.
+    /// The capture compares the file with the store.
     Comparing,
-    /// The follower checks the structure of all pages.
+    /// The capture checks the structure of all pages.
     Checking,
-    /// The follower writes a version, or waits for a lock. The amount of work is unknown.
+    /// The capture writes a version, or waits for a lock. The amount of work is unknown.
     Recording,
 }
 
@@ -47,9 +47,9 @@ pub struct Status {
     pub progress: (u64, u64),
     /// The same for a running check of the structure.
     checked: (u64, u64),
-    /// Changes while the follower works on something that has no other measure of progress.
+    /// Changes while the capture works on something that has no other measure of progress.
     last_work: u64,
-    /// When the follower was last active, by the monotonic clock, which no one can set.
+    /// When the capture was last active, by the monotonic clock, which no one can set.
     pub heartbeat_ns: u64,
     pub is_wal: bool,
     /// The device and the inode of the followed file's directory.
@@ -86,8 +86,8 @@ impl StatusFile {
         Ok(StatusFile { path, file })
     }
 
-    /// Asks the follower to catch up, and returns the number that its answer must reach. Closing
-    /// the handle of the lock raises the file event that wakes the follower.
+    /// Asks the capture to catch up, and returns the number that its answer must reach. Closing
+    /// the handle of the lock raises the file event that wakes the capture.
     pub fn request(&self, store: &Store) -> Result<u64> {
         let locks = store.disk().locks(&self.path).map_err(FollowError::io(&self.path, "open"))?;
         locks.lock(0).map_err(FollowError::io(&self.path, "lock"))?;

@@ -1,4 +1,4 @@
-//! Decides when a follower polls, compares and retries, and publishes its state.
+//! Decides when a capture polls, compares and retries, and publishes its state.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,26 +20,26 @@ use crate::scheduler::{Job, MIN_POLL_INTERVAL, Next, Waker};
 use crate::session::Session;
 use crate::status_file::StatusFile;
 
-/// A commit to a WAL ends in shared memory, after its last file event, so the follower also polls.
+/// A commit to a WAL ends in shared memory, after its last file event, so the capture also polls.
 /// The interval is this fraction of the time since that event.
 const IDLE_TIME_PER_INTERVAL: u32 = 10;
 /// The longest interval for a file without events.
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A follower gives up its thread after this time without a change.
+/// A capture gives up its thread after this time without a change.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval of the heartbeat, and for repeating the checks of the start.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// If no committed state can be proved for this long, the follower reports an error.
+/// If no committed state can be proved for this long, the capture reports an error.
 const STALE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum delay after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The pause after a comparison is this multiple of its duration, unless a caller waits.
 const PAUSE_FACTOR: u32 = 4;
-/// The time for which a stopping follower records the remaining transactions.
+/// The time for which a stopping capture records the remaining transactions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The follower's side of the status file.
+/// The capture's side of the status file.
 struct Reporter {
     status: Arc<StatusFile>,
     /// The newest request that has been answered.
@@ -48,7 +48,7 @@ struct Reporter {
     attempted: u64,
     /// A request, and the number of polls after which it is served.
     pending: Option<(u64, usize)>,
-    /// The time of the first failure since the follower was last current.
+    /// The time of the first failure since the capture was last current.
     stale_since: Option<Instant>,
     /// The error that the status file has, which is unknown at first.
     message: Option<String>,
@@ -84,7 +84,7 @@ pub struct Worker {
     reporter: Reporter,
     heartbeat: Arc<Heartbeat>,
     resume_file: ResumeFile,
-    /// A baseline is saved after the first comparison, and when the follower stops.
+    /// A baseline is saved after the first comparison, and when the capture stops.
     is_baseline_due: bool,
     events: FileEvents,
     session: Option<Session>,
@@ -95,14 +95,14 @@ pub struct Worker {
     comparison_time: Duration,
     compared_at: Instant,
     next_check: Instant,
-    /// `None` while the follower stands by. It is released after the recorder's write lock.
+    /// `None` while the capture stands by. It is released after the recorder's write lock.
     lock: Option<TaskLock>,
 }
 
 impl Job for Worker {
     fn step(&mut self) -> Next {
         self.heartbeat.clone().during(|| self.try_step()).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot update the follower's state");
+            tracing::warn!(%error, "cannot update the capture's state");
             self.close_session();
             Next::After(RETRY_DELAY)
         })
@@ -214,7 +214,7 @@ impl Worker {
         }
     }
 
-    /// Writes the heartbeat and starts the uploads, unless the follower is no longer wanted.
+    /// Writes the heartbeat and starts the uploads, unless the capture is no longer wanted.
     fn check_store(&self) -> Result<bool> {
         if !self.is_wanted()? {
             return Ok(false);
@@ -253,7 +253,7 @@ impl Worker {
         if poll.is_err()
             && let Err(error) = self.resume_file.remove(&self.store)
         {
-            tracing::warn!(%error, "cannot discard the follower's baseline");
+            tracing::warn!(%error, "cannot discard the capture's baseline");
         }
         poll
     }
@@ -325,7 +325,7 @@ impl Worker {
         if let (Ok(Poll::Current), Some(stat)) = (&poll, stat)
             && let Err(error) = self.save_baseline(stat)
         {
-            tracing::warn!(%error, "cannot save the follower's baseline");
+            tracing::warn!(%error, "cannot save the capture's baseline");
         }
         poll
     }
@@ -381,7 +381,7 @@ impl Worker {
             self.session.is_some() && !self.comparison_time.is_zero() && self.compared_at.elapsed() < RETRY_DELAY;
         if !is_busy || stale_time >= STALE_TIMEOUT && !is_progressing {
             if reporter.set_error(error.kind().label(error))? {
-                tracing::error!(file = %self.location.path.display(), kind = ?error.kind(), "the file cannot be followed; see maniac_follower");
+                tracing::error!(file = %self.location.path.display(), kind = ?error.kind(), "the file cannot be followed; see maniac_capture");
             }
             reporter.answer(&self.store, request)?;
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Kind, Version};
-use maniac_follow::FOLLOWER;
+use maniac_follow::CAPTURE;
 use maniac_history::HistoryError;
 use maniac_history::relations::{self, ChangesOf, Field, LogOf, Point, Relation, Rows};
 use maniac_monitor::{Failure, Query, StoreReader};
@@ -36,8 +36,8 @@ impl StoreTables {
             Query::Store => {
                 (relations::STORE, relations::store(store, main, store.branch_head(main).map_err(failure)?))
             }
-            Query::Follower => {
-                (FOLLOWER, Ok(maniac_follow::follower(store).map_err(|error| Failure::new(error.kind(), error))?))
+            Query::Capture => {
+                (CAPTURE, Ok(maniac_follow::capture(store).map_err(|error| Failure::new(error.kind(), error))?))
             }
             Query::Remote => (relations::REMOTE, relations::remote(store)),
             Query::Cluster => (CLUSTER, cluster(store).map_err(HistoryError::from)),

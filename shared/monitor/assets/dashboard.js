@@ -95,7 +95,7 @@ async function loadStore() {
 
 function showStore(stores, { details, branch, version, versions, changes, row, history, lanes }) {
   const selectVersion = (chosen) => select({ version: chosen === version ? null : chosen, row: null }, "changes");
-  const [file, kind] = [details.follower?.file, timeline?.versions.get(version)?.kind];
+  const [file, kind] = [details.capture?.file, timeline?.versions.get(version)?.kind];
   element("store").hidden = !stores.length;
   render("chooser", sections.storeChooser, stores, selection.store, (store) => select({ store, branch: "main", version: null }));
   render("summary", sections.store, details);

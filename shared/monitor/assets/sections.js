@@ -84,7 +84,7 @@ export function storeChooser(locations, selected, select) {
   return html("select", { "aria-label": "Store", "data-key": "store", change: (event) => select(event.target.value) }, options);
 }
 
-export function store({ store, follower, error }) {
+export function store({ store, capture, error }) {
   return [error != null && html("p", { class: "bad" }, error), store && facts({
     Version: store.latest_version,
     Size: bytes(store.log_bytes + store.pack_bytes),
@@ -92,7 +92,7 @@ export function store({ store, follower, error }) {
     "History since (UTC)": time(store.oldest_time),
     Retention: store.retention,
     "Free space": bytes(store.free_bytes),
-    Follows: follower && `${follower.file} (${follower.state})`,
+    Follows: capture && `${capture.file} (${capture.state})`,
   })];
 }
 

@@ -84,8 +84,8 @@ groups:
         annotations:
           summary: "The verification on {{ $labels.instance }} has failed. See the service's log."
 
-      - alert: ManiacFollowerStopped
-        expr: maniac_follower_up == 0
+      - alert: ManiacCaptureStopped
+        expr: maniac_capture_up == 0
         for: 1m
         labels: { severity: critical }
         annotations:

@@ -180,7 +180,7 @@ fn branch(request: &Request) -> &str {
 
 /// Describes a store. What cannot be read is empty, and `error` has the first reason.
 fn details(reader: &dyn StoreReader, shows_values: bool) -> Value {
-    let StoreStatus { store, follower, remote, cluster, mut failure, .. } = StoreStatus::read(reader);
+    let StoreStatus { store, capture, remote, cluster, mut failure, .. } = StoreStatus::read(reader);
     let [branches, mut migrations] = [Query::Branches, Query::Migrations].map(|query| {
         reader.rows(&query).unwrap_or_else(|error| {
             failure.get_or_insert(error);
@@ -196,7 +196,7 @@ fn details(reader: &dyn StoreReader, shows_values: bool) -> Value {
     }
     json!({
         "store": store,
-        "follower": follower,
+        "capture": capture,
         "remote": remote,
         "cluster": cluster,
         "branches": branches,

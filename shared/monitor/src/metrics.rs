@@ -82,7 +82,7 @@ const STORE: &[Definition<StoreStatus>] = &[
     ("maniac_history_bytes", "The size of the history.", |status| status.store["history_bytes"].as_f64()),
     ("maniac_history_max_bytes", "The size above which history is pruned.", |status| status.store["max_history_bytes"].as_f64()),
     ("maniac_history_start_timestamp_seconds", "The time of the oldest retained version.", |status| unix_time(&status.store["oldest_time"])),
-    ("maniac_follower_up", "1 if the store's plain file is being followed.", |status| is_up(status, "follower").filter(|_| !status.follower.is_null())),
+    ("maniac_capture_up", "1 if the store's plain file is being followed.", |status| is_up(status, "capture").filter(|_| !status.capture.is_null())),
     ("maniac_backup_up", "1 unless uploads to the bucket fail or have stopped.", |status| is_up(status, "backup").filter(|_| !status.remote.is_null())),
     ("maniac_backup_version", "The newest version in the bucket.", |status| status.remote["version"].as_f64()),
     ("maniac_backup_lag_seconds", "The age of the oldest commit that is not in the bucket.", |status| seconds(&status.remote["lag_ms"])),

@@ -26,7 +26,7 @@ impl Failure {
 #[allow(missing_docs, reason = "each variant is named after its table")]
 pub enum Query<'a> {
     Store,
-    Follower,
+    Capture,
     Remote,
     Cluster,
     Migrations,
@@ -116,8 +116,8 @@ pub struct StoreStatus {
     pub location: String,
     /// The row of `maniac_store`.
     pub store: Value,
-    /// The row of `maniac_follower`.
-    pub follower: Value,
+    /// The row of `maniac_capture`.
+    pub capture: Value,
     /// The row of `maniac_remote`.
     pub remote: Value,
     /// The rows of `maniac_cluster`.
@@ -137,18 +137,10 @@ impl StoreStatus {
                 Vec::new()
             })
         };
-        let [store, follower, remote] =
-            [Query::Store, Query::Follower, Query::Remote].map(|query| rows(query).pop().unwrap_or_default());
+        let [store, capture, remote] =
+            [Query::Store, Query::Capture, Query::Remote].map(|query| rows(query).pop().unwrap_or_default());
         let cluster = rows(Query::Cluster);
-        StoreStatus {
-            location: reader.location(),
-            store,
-            follower,
-            remote,
-            cluster,
-            is_node: reader.is_node(),
-            failure,
-        }
+        StoreStatus { location: reader.location(), store, capture, remote, cluster, is_node: reader.is_node(), failure }
     }
 
     /// Returns a message for each member that this node cannot reach.

@@ -12,7 +12,7 @@ const MAX_OVERDUE_MS: u64 = 600_000;
 pub struct Problem {
     /// The mirror's name, the store's directory or the process id.
     pub subject: String,
-    /// One of `mirror`, `publisher`, `store`, `follower`, `backup`, `cluster` and `process`.
+    /// One of `mirror`, `publisher`, `store`, `capture`, `backup`, `cluster` and `process`.
     pub component: &'static str,
     /// What has happened. It never contains a row value.
     pub summary: String,
@@ -101,7 +101,7 @@ fn publisher_problem(row: &Value) -> Option<Problem> {
     })
 }
 
-/// Returns the problems of a store, of the follower of its plain file, of its backup and of its
+/// Returns the problems of a store, of the capture of its plain file, of its backup and of its
 /// cluster.
 pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -124,27 +124,27 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
         let advice = "Resume or restart the process that uploads, and check its bandwidth.";
         add("backup", "a commit is ten minutes overdue in the bucket, although no upload has failed", advice);
     }
-    let file = text(&status.follower["file"]);
-    match text(&status.follower["state"]) {
-        "error" => add("follower", text(&status.follower["last_error"]), "Correct the cause. The follower retries."),
-        "paused" => add("follower", text(&status.follower["last_error"]), "Free disk space. The follower resumes."),
-        "stopped" => add("follower", &format!("no process is following {file}"), "Run `maniac follow` on the file."),
+    let file = text(&status.capture["file"]);
+    match text(&status.capture["state"]) {
+        "error" => add("capture", text(&status.capture["last_error"]), "Correct the cause. The capture retries."),
+        "paused" => add("capture", text(&status.capture["last_error"]), "Free disk space. The capture resumes."),
+        "stopped" => add("capture", &format!("no process is following {file}"), "Run `maniac follow` on the file."),
         "waiting" => {
             let summary = format!("a large commit of {file} waits for the process that holds the checkpoint lock");
             add(
-                "follower",
+                "capture",
                 &summary,
                 "Let the backup, check or checkpoint finish. If it is suspended, resume or end it.",
             );
         }
         "unresponsive" => {
             let summary = format!("the process that follows {file} is suspended or blocked");
-            add("follower", &summary, "Resume or restart that process, and check its disk.");
+            add("capture", &summary, "Resume or restart that process, and check its disk.");
         }
         _ => {}
     }
-    if let Some(corruption) = status.follower["corruption"].as_str() {
-        add("follower", corruption, "Restore or repair the file, and then remove the tag of its last sound version.");
+    if let Some(corruption) = status.capture["corruption"].as_str() {
+        add("capture", corruption, "Restore or repair the file, and then remove the tag of its last sound version.");
     }
     if status.has_leader() == Some(false) {
         let summary = match status.local_node().is_some() {

@@ -154,7 +154,7 @@ pub enum StoreError {
          is before you run it again"
     )]
     InDoubt { reason: String },
-    /// A follower's write would take the space that is kept for its application.
+    /// A capture's write would take the space that is kept for its application.
     #[error(
         "following is paused, because {} would leave less than its min_free of {:.1} MB on the disk. It resumes \
          when there is space: free some, let pending uploads finish, lower min_free with maniac_retain, or use a \

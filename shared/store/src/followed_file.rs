@@ -14,7 +14,7 @@ use crate::index::Index;
 const NAME: &str = "SOURCE";
 const MAX_PATH_BYTES: u64 = 1 << 16;
 
-/// Reads and sets the followed file. While a store has one, only its follower writes to `main`.
+/// Reads and sets the followed file. While a store has one, only its capture writes to `main`.
 pub struct FollowedFile<'a> {
     log: &'a Log,
 }

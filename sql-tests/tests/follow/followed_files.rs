@@ -1,5 +1,5 @@
 //! A plain SQLite file is followed while applications write to it. The cases are in
-//! `hosts/followed_*.py` and `hosts/follower_costs.py`.
+//! `hosts/followed_*.py` and `hosts/capture_costs.py`.
 
 use maniac_sql_tests::python::run_cases;
 
@@ -31,7 +31,7 @@ fn a_gap_is_one_marked_version() {
     run_cases(
         "followed_files.py",
         &[
-            "commits_while_the_follower_is_down",
+            "commits_while_the_capture_is_down",
             "a_replaced_file",
             "an_overwrite_after_a_checkpoint",
             "an_overwrite_beside_a_checkpointed_wal",
@@ -51,7 +51,7 @@ fn smoke_crashes_of_the_application_are_followed() {
 fn the_application_is_not_harmed() {
     run_cases(
         "followed_files.py",
-        &["a_suspended_follower", "the_same_process_has_the_file_open", "nothing_is_written", "a_deleted_store"],
+        &["a_suspended_capture", "the_same_process_has_the_file_open", "nothing_is_written", "a_deleted_store"],
     );
 }
 
@@ -114,8 +114,8 @@ fn random_corruption_of_logs_is_read_as_by_sqlite() {
 }
 
 #[test]
-fn a_suspended_follower_is_reported() {
-    run_cases("followed_files.py", &["an_unresponsive_follower"]);
+fn a_suspended_capture_is_reported() {
+    run_cases("followed_files.py", &["an_unresponsive_capture"]);
 }
 
 #[test]
@@ -129,8 +129,8 @@ fn random_writers_are_killed() {
 }
 
 #[test]
-fn random_followers_are_killed() {
-    run_cases("followed_writers.py", &["killed_followers"]);
+fn random_captures_are_killed() {
+    run_cases("followed_writers.py", &["killed_captures"]);
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn other_mounts_and_missing_events_lose_nothing_in_a_namespace() {
 }
 
 #[test]
-fn random_twins_restart_their_follower() {
+fn random_twins_restart_their_capture() {
     run_cases("followed_twins.py", &["restarts"]);
 }
 
@@ -167,7 +167,7 @@ fn random_twins_restart_without_file_events_in_a_namespace() {
 #[test]
 fn a_restart_reads_what_may_have_changed() {
     run_cases(
-        "follower_costs.py",
+        "capture_costs.py",
         &[
             "an_unchanged_file_is_not_read",
             "only_the_wal_is_read",
@@ -180,33 +180,33 @@ fn a_restart_reads_what_may_have_changed() {
 
 #[test]
 fn a_reboot_is_compared_in_a_namespace() {
-    run_cases("follower_costs.py", &["a_reboot_is_compared"]);
+    run_cases("capture_costs.py", &["a_reboot_is_compared"]);
 }
 
 #[test]
 fn a_restart_is_verified_in_the_background() {
     run_cases(
-        "follower_costs.py",
+        "capture_costs.py",
         &["a_write_through_a_mapping_is_found", "the_background_comparison_survives_commits"],
     );
 }
 
 #[test]
 fn a_long_step_is_no_hang() {
-    run_cases("follower_costs.py", &["waiting_for_a_checkpoint_is_no_hang"]);
+    run_cases("capture_costs.py", &["waiting_for_a_checkpoint_is_no_hang"]);
 }
 
 #[test]
 fn a_stuck_step_is_reported() {
-    run_cases("follower_costs.py", &["a_stuck_thread_is_reported"]);
+    run_cases("capture_costs.py", &["a_stuck_thread_is_reported"]);
 }
 
 #[test]
 fn an_interrupted_first_copy_leaves_no_waste() {
-    run_cases("follower_costs.py", &["an_interrupted_first_copy"]);
+    run_cases("capture_costs.py", &["an_interrupted_first_copy"]);
 }
 
 #[test]
 fn the_history_is_compressed() {
-    run_cases("follower_costs.py", &["history_of_many_indexes", "commands_compress_the_history"]);
+    run_cases("capture_costs.py", &["history_of_many_indexes", "commands_compress_the_history"]);
 }

@@ -1,5 +1,5 @@
 //! Following a plain SQLite file.
 
+mod capture_health;
 mod copies;
 mod followed_files;
-mod follower_health;

@@ -40,7 +40,7 @@ fn a_lost_position_is_refused_or_replaced() {
 
 #[test]
 fn a_publisher_waits_for_space_in_a_namespace() {
-    run_cases("follower_health.py", &["a_publisher_waits_for_space"]);
+    run_cases("capture_health.py", &["a_publisher_waits_for_space"]);
 }
 
 #[test]

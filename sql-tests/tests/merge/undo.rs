@@ -25,7 +25,7 @@ fn files_of_other_libraries_are_refused() {
 fn random_histories_equal_a_replay() {
     run_cases(
         "undo.py",
-        &["random_histories", "random_histories_with_a_journal", "random_histories_without_a_follower"],
+        &["random_histories", "random_histories_with_a_journal", "random_histories_without_a_capture"],
     );
 }
 

@@ -13,8 +13,8 @@ fn a_lease_is_resumed_and_handed_over() {
 }
 
 #[test]
-fn a_second_follower_stands_by() {
-    run_cases("deployments.py", &["followers_stand_by"]);
+fn a_second_capture_stands_by() {
+    run_cases("deployments.py", &["captures_stand_by"]);
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub fn verify(call: &Call<'_>) -> VfsResult<String> {
     {
         let message = format!(
             "page {no} of {} differs from its store, although no transaction has changed it. Check the file \
-                 with PRAGMA integrity_check. If it is sound, restart the follower, which then compares all pages",
+                 with PRAGMA integrity_check. If it is sound, restart the capture, which then compares all pages",
             file.display()
         );
         return Err(VfsError::new(Kind::Corrupt, message));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use maniac_base::BranchId;
 use maniac_disk::os::path_from_bytes;
-use maniac_follow::{FileFollower, Phase};
+use maniac_follow::{FileCapture, Phase};
 use rusqlite::types::{Value, ValueRef};
 
 use super::call::Call;
@@ -14,7 +14,7 @@ use super::transfer::check_is_path;
 use crate::connection::with_session;
 use crate::errors::{VfsError, VfsResult};
 
-/// The call fails if the follower does no work for this long.
+/// The call fails if the capture does no work for this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A followed file names its store even after it is lost. A path that is not UTF-8 is a blob.
@@ -61,18 +61,19 @@ pub fn follow(call: &Call<'_>) -> VfsResult<i64> {
         if let Some(path) = &path {
             check_is_path(path)?;
             if is_deferred {
-                FileFollower::assign(&store, Path::new(path))?;
+                FileCapture::assign(&store, Path::new(path))?;
                 return Ok(store.branch_head(BranchId::MAIN)?.0 as i64);
             }
-            let follower = match session.follower.take() {
-                Some(follower) if follower.follows(Path::new(path)) => follower,
-                // A refused call leaves the previous follower running.
-                previous => FileFollower::start(&store, Path::new(path), replaces)
-                    .inspect_err(|_| session.follower = previous)?,
+            let capture = match session.capture.take() {
+                Some(capture) if capture.follows(Path::new(path)) => capture,
+                // A refused call leaves the previous capture running.
+                previous => {
+                    FileCapture::start(&store, Path::new(path), replaces).inspect_err(|_| session.capture = previous)?
+                }
             };
-            session.follower.insert(follower).catch_up(TIMEOUT, &mut report)?;
+            session.capture.insert(capture).catch_up(TIMEOUT, &mut report)?;
         } else {
-            session.follower = None;
+            session.capture = None;
             maniac_follow::unfollow(&store)?;
         }
         Ok(store.branch_head(BranchId::MAIN)?.0 as i64)

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind};
-use maniac_follow::{FileFollower, FollowError};
+use maniac_follow::{FileCapture, FollowError};
 use maniac_merge::{MergeError, Undo};
 use maniac_sqlite_host::{Branch, Vfs};
 use rusqlite::Connection;
@@ -15,9 +15,9 @@ use super::merge::{report, to_json};
 use crate::connection::{StoreVfs, with_session};
 use crate::errors::{VfsError, VfsResult};
 
-/// The call fails if the follower does no work for this long.
+/// The call fails if the capture does no work for this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest wait for the follower while the application is locked out.
+/// The longest wait for the capture while the application is locked out.
 const LOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn writable_file(call: &Call<'_>) -> VfsResult<String> {
@@ -50,14 +50,14 @@ fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
             file.display()
         )));
     }
-    let follower = FileFollower::start(&store, &file, false)?;
+    let capture = FileCapture::start(&store, &file, false)?;
     let catch_up = || {
         let start = Instant::now();
         let is_late = || !db.is_autocommit() && start.elapsed() > LOCKED_TIMEOUT;
-        match follower.catch_up(TIMEOUT, &mut |_, _| !is_late() && !StoreVfs.is_interrupted(db)) {
+        match capture.catch_up(TIMEOUT, &mut |_, _| !is_late() && !StoreVfs.is_interrupted(db)) {
             Err(FollowError::Interrupted) if is_late() => Err(VfsError::new(
                 Kind::Busy,
-                format!("the follower of {} is behind, nothing changed: try again", file.display()),
+                format!("the capture of {} is behind, nothing changed: try again", file.display()),
             )),
             outcome => Ok(outcome?),
         }
@@ -66,7 +66,7 @@ fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
     let main = Branch { vfs: &StoreVfs, store, id };
     let (merged, locked) = Undo::parse(&main, request)?.apply_to_file(db, &main, &|| Ok(catch_up()?))?;
     let mut fields = vec![("file", json!(file.display().to_string()))];
-    // The version of the undo does not exist until the follower has read it.
+    // The version of the undo does not exist until the capture has read it.
     fields.extend(report(db, merged)?.into_iter().filter(|(name, _)| *name != "version"));
     fields.push(("locked_ms", json!(locked.as_micros() as f64 / 1000.0)));
     Ok(to_json(fields))

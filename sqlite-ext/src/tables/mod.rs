@@ -37,7 +37,7 @@ const TABLES: &[TableFunction] = &[
     status::FSCK,
     status::METRICS,
     status::STORE,
-    TableFunction::new(maniac_follow::FOLLOWER, |session, _| Ok(maniac_follow::follower(session.database.store())?)),
+    TableFunction::new(maniac_follow::CAPTURE, |session, _| Ok(maniac_follow::capture(session.database.store())?)),
     TableFunction::new(relations::BRANCHES, |session, _| Ok(relations::branches(session.database.store())?)),
     TableFunction::new(relations::MIGRATIONS, |session, _| Ok(relations::migrations(session.database.store())?)),
     TableFunction::new(relations::REMOTE, |session, _| Ok(relations::remote(session.database.store())?)),

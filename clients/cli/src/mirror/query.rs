@@ -58,7 +58,7 @@ fn open(context: &Context, Query { store: path, branch, mirror: name, no_wait, .
     match (mirrors.into_iter().find(is_wanted), name) {
         (Some(mirror), _) if *no_wait => Ok(mirror),
         (Some(mirror), _) => {
-            // The service's follower may be restarting.
+            // The service's capture may be restarting.
             if path.is_file() {
                 let keyfile = context.keyfile.clone().or(mirror.label.keyfile.clone());
                 let store = context.database(&mirror.label.store).with_keyfile(keyfile);

@@ -199,7 +199,7 @@ impl<'a> Publisher<'a> {
                 self.version = head;
                 return Ok(());
             }
-            if let Value::String(error) = self.session.value("SELECT max(last_error) FROM maniac_follower", [])? {
+            if let Value::String(error) = self.session.value("SELECT max(last_error) FROM maniac_capture", [])? {
                 self.progress.fail(&Failure::new(Kind::Unavailable, error), "waiting");
             } else {
                 self.progress.recover();

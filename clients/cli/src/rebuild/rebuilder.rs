@@ -162,7 +162,7 @@ impl Rebuilder {
         Err(self.refuse(Kind::Input, &advice))
     }
 
-    /// Replaces the store, which the caller has closed. Its next follower records the file.
+    /// Replaces the store, which the caller has closed. Its next capture records the file.
     pub fn rebuild(&mut self, holds_lease: impl FnOnce() -> bool) -> Result {
         let staging = self.stage(holds_lease)?;
         let staged = staging.path(STORE);

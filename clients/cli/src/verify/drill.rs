@@ -127,7 +127,7 @@ impl<'a> Drill<'a> {
             let row = vec![json!(kind), name.clone(), result["version"].clone(), json!("equal")];
             self.rows.extend(name.is_string().then_some(row));
         }
-        match describe(&session, store)?.follower["corruption"].as_str() {
+        match describe(&session, store)?.capture["corruption"].as_str() {
             Some(corruption) => Err(Failure::new(FailureKind::Problem, corruption)),
             None => Ok(has_bucket),
         }

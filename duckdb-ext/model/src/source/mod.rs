@@ -344,7 +344,7 @@ pub trait Source: std::any::Any + Send + Sync {
     fn known_heads(&self) -> Option<Heads>;
 
     /// Waits until the source has all commits that any machine made before the call. The
-    /// timeout applies to the follower of a plain file; a cluster and a bucket have their own.
+    /// timeout applies to the capture of a plain file; a cluster and a bucket have their own.
     fn catch_up(&self, timeout: Duration) -> Result<()>;
 
     /// Fails if replication to this source is interrupted. Its existing data remains readable.

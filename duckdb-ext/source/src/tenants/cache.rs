@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::closable::{ClosableSource, Opener};
 
-/// An open store has about 5 descriptors, and the follower of a plain file has 5 more and a thread.
+/// An open store has about 5 descriptors, and the capture of a plain file has 5 more and a thread.
 const MAX_OPEN: usize = 32;
 /// A source is closed when it has not been read for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use crate::follow::{follow, start_following};
 use crate::store::{LocalSource, replaced};
 
-/// The time without progress for which closing waits for the follower of a plain file.
+/// The time without progress for which closing waits for the capture of a plain file.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The arguments with which a source is opened.
@@ -62,9 +62,9 @@ impl ClosableSource {
     pub fn open(opener: Opener, branch: &str) -> Result<ClosableSource> {
         (opener.before_open)();
         let (location, keyfile) = (&opener.location, opener.keyfile.as_deref());
-        let follower = opener.file.as_ref().map(|file| follow(file, location, keyfile)).transpose()?;
+        let capture = opener.file.as_ref().map(|file| follow(file, location, keyfile)).transpose()?;
         let mut source = LocalSource::open(location, branch, keyfile)?;
-        source.follower = follower;
+        source.capture = capture;
         let identity = source.identity();
         let state = Mutex::new(State::Open { source: Arc::new(source), last_use: Instant::now() });
         Ok(ClosableSource { opener, identity, transition: Mutex::default(), state })
@@ -102,7 +102,7 @@ impl ClosableSource {
             Some(file) => Some(FileFingerprint::take(Path::new(file))?),
             None => None,
         };
-        source.follower.as_ref().map_or(Ok(()), |_| source.catch_up(CLOSE_TIMEOUT)).ok()?;
+        source.capture.as_ref().map_or(Ok(()), |_| source.catch_up(CLOSE_TIMEOUT)).ok()?;
         let store = HeadFingerprint::read(&Os, Path::new(&self.opener.location))?;
         source.head().ok().map(|_| Fingerprint { store, file })
     }
@@ -174,8 +174,8 @@ impl ClosableSource {
             _ => return Err(replaced(location)),
         }
         let mut source = main.with_branch(bookmark.branch, self.identity.clone());
-        // The follower is not awaited, so that a locked file does not occupy the caller's thread.
-        source.follower = file.as_ref().map(|file| start_following(&store, file)).transpose()?;
+        // The capture is not awaited, so that a locked file does not occupy the caller's thread.
+        source.capture = file.as_ref().map(|file| start_following(&store, file)).transpose()?;
         Ok(source)
     }
 

@@ -18,7 +18,7 @@ pub const HEADER_BYTES: usize = 101;
 
 pub const INCOMPLETE: &str = "it is shorter than its header says, like a copy that is not finished";
 
-/// The fields of the database header that a follower needs.
+/// The fields of the database header that a capture needs.
 #[derive(Clone, Copy, PartialEq)]
 pub struct DatabaseHeader {
     pub page_size: usize,
@@ -64,7 +64,7 @@ impl DatabaseHeader {
     }
 }
 
-/// The application's database file. The follower queries its locks, and never takes one.
+/// The application's database file. The capture queries its locks, and never takes one.
 pub struct DatabaseFile {
     pub file: AppFile,
 }

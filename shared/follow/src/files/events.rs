@@ -127,7 +127,7 @@ impl FileEvents {
         self.queue.clear();
     }
 
-    /// Returns true if changes do not wake the follower.
+    /// Returns true if changes do not wake the capture.
     pub fn is_polled(&self) -> bool {
         self.subscription.is_none() || self.is_reported == Some(false)
     }

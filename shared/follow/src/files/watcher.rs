@@ -1,4 +1,4 @@
-//! Receives the file events of all followers of a process, on one thread.
+//! Receives the file events of all captures of a process, on one thread.
 //!
 //! A WAL or a journal may exist for less than a millisecond, so this thread opens it at once, and
 //! does little else. It has two queues. `ordered` has all changes, and is not waited for during a
@@ -21,7 +21,7 @@ use crate::scheduler::Waker;
 
 /// The time for which writes do not wake the thread again.
 const BURST_INTERVAL: Duration = Duration::from_millis(5);
-/// A follower that lags by more open files or events loses the later ones.
+/// A capture that lags by more open files or events loses the later ones.
 const MAX_OPEN_FILES: usize = 128;
 const MAX_EVENTS: usize = 1 << 16;
 
@@ -47,7 +47,7 @@ impl Event {
     }
 }
 
-/// The events that one follower has not taken yet.
+/// The events that one capture has not taken yet.
 #[derive(Default)]
 pub struct Inbox {
     pub events: Vec<Event>,

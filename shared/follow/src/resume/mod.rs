@@ -1,4 +1,4 @@
-//! Lets a new follower skip the pages that an earlier one has left equal in the file and the store.
+//! Lets a new capture skip the pages that an earlier one has left equal in the file and the store.
 //! See docs/design/capture.md#restarts.
 
 pub mod baseline;

@@ -20,12 +20,12 @@ const HOUR_MS: i64 = 3_600_000;
 /// A baseline expires, because short-lived processes never finish a background comparison.
 const MAX_AGE_HOURS: u64 = 24;
 
-/// Reads and writes the file for the holder of the follower's lock.
+/// Reads and writes the file for the holder of the capture's lock.
 pub struct ResumeFile {
     path: PathBuf,
-    /// The hour in which the loaded baseline was last saved by a follower that had read all pages.
+    /// The hour in which the loaded baseline was last saved by a capture that had read all pages.
     verified_hour: u64,
-    /// The checksum of the file up to the structure, if this follower has read or written it.
+    /// The checksum of the file up to the structure, if this capture has read or written it.
     known: Option<u64>,
 }
 
@@ -59,7 +59,7 @@ impl ResumeFile {
     }
 
     /// Writes the file, unless it is current or space is short. `is_verified` is false if the
-    /// follower still relies on the baseline that it has loaded.
+    /// capture still relies on the baseline that it has loaded.
     pub fn save(
         &mut self,
         head: &Snapshot,
@@ -85,7 +85,7 @@ impl ResumeFile {
         written.map_err(FollowError::io(&self.path, "write"))
     }
 
-    /// Makes the next follower compare all pages.
+    /// Makes the next capture compare all pages.
     pub fn remove(&mut self, store: &Store) -> Result<()> {
         self.known = None;
         match store.disk().remove(&self.path) {

@@ -1,4 +1,4 @@
-//! Slowly compares the pages that a restart has skipped, while the follower records new commits.
+//! Slowly compares the pages that a restart has skipped, while the capture records new commits.
 
 use std::time::{Duration, Instant};
 

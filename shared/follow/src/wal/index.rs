@@ -1,7 +1,7 @@
 //! Reads the header of a `-shm` file, and takes the locks that keep unread frames in the WAL.
 //!
 //! A WAL restarts only if all its frames are checkpointed and no one holds read lock 1 to 4. A
-//! checkpoint copies frames only if no one holds read lock 0. The follower holds one of the two,
+//! checkpoint copies frames only if no one holds read lock 0. The capture holds one of the two,
 //! and exchanges them only when it has read every checkpointed frame. The locks prove nothing,
 //! because the last close and the exclusive locking mode ignore them.
 
@@ -32,7 +32,7 @@ const VERSION: u32 = 3_007_000;
 const CHECKPOINT_LOCK: Range<u64> = 121..122;
 const FIRST_READ_LOCK: u64 = 123;
 /// Every process that uses the file shares this lock. The first one resets the file, so the
-/// follower must not take it.
+/// capture must not take it.
 const IN_USE_LOCK: Range<u64> = 128..129;
 /// A read is repeated this often if a writer has torn both copies of the header.
 const READ_ATTEMPTS: usize = 10;

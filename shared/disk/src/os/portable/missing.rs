@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::os::{Change, Interest, WatchId};
 
 /// An ordered queue of changes to files. kqueue merges events and loses their order, so it could
-/// not prove that a follower has missed nothing.
+/// not prove that a capture has missed nothing.
 pub enum ChangeQueue {}
 
 #[allow(missing_docs, reason = "there is no value on which to call the methods")]

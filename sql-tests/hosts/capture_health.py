@@ -1,4 +1,4 @@
-"""The follower leaves disk space to its application, and nothing is silently corrupt or stale."""
+"""The capture leaves disk space to its application, and nothing is silently corrupt or stale."""
 
 import contextlib
 import functools
@@ -88,7 +88,7 @@ def query(sql):
 
 
 def has_state(db, state):
-    return lambda: value(db, "SELECT state FROM maniac_follower") == state
+    return lambda: value(db, "SELECT state FROM maniac_capture") == state
 
 
 def rewrite(app):
@@ -150,7 +150,7 @@ def a_rewrite_that_barely_fits():
 
 
 @on_disk(24)
-def an_outage_pauses_the_follower():
+def an_outage_pauses_the_capture():
     app = create("wal_autocheckpoint = 50")
     set_bucket_reachable(True)
     with Service("follow", "app.db", "--remote", BUCKET) as service, contextlib.closing(store()) as db:
@@ -166,7 +166,7 @@ def an_outage_pauses_the_follower():
             read_log_until(service.process, "following is paused")
         for _ in range(100):
             rewrite(app)
-        # The follower may have found space and caught up, so another commit arrives below min_free.
+        # The capture may have found space and caught up, so another commit arrives below min_free.
         fill_disk()
         os.truncate("other", max(os.path.getsize("other") - MB // 2, 0))
         rewrite(app)
@@ -214,7 +214,7 @@ def with_rows(journal_mode="delete"):
 
 def corruption():
     catch_up()
-    return query("SELECT corruption FROM maniac_follower")
+    return query("SELECT corruption FROM maniac_capture")
 
 
 def the_last_sound_version_is_kept():
@@ -238,7 +238,7 @@ def the_last_sound_version_is_kept():
         assert value(connect(f"{source}.db"), "SELECT count(*) FROM t") == 300
     with Service():
         assert "(corrupt," in maniac("status", "app.db", code=3)
-        assert query("SELECT value FROM maniac_metrics WHERE name = 'maniac_follower_up'") == 0
+        assert query("SELECT value FROM maniac_metrics WHERE name = 'maniac_capture_up'") == 0
         overwrite(10, sound)
         eventually(lambda: "was corrupt" in corruption())
         maniac("status", "app.db", code=3)
@@ -256,7 +256,7 @@ def corruption_in_a_transaction():
         assert "resync" not in kinds()
 
 
-def corruption_without_a_follower():
+def corruption_without_a_capture():
     with_rows().close()
     maniac("follow", "app.db", "--once")
     overwrite(10, bytes(4096))
@@ -323,7 +323,7 @@ def unknown_strict_types():
     mirror = duckdb("CALL maniac_attach('app.db', tables := ['t'])")
     app.executescript("INSERT INTO prices VALUES (1, 987654); INSERT INTO t VALUES (2, 8)")
     assert mirror("CALL maniac_wait('app'); SELECT count(*) FROM app.t")[-1] == "2"
-    assert mirror("SELECT state FROM maniac_follower('app')") == ["following"]
+    assert mirror("SELECT state FROM maniac_capture('app')") == ["following"]
     for call in (
         "maniac_attach('app.db')",
         "maniac_scan('app.db', 'prices')",
@@ -393,8 +393,8 @@ def a_fuse_mount():
     subprocess.run(["bindfs", "--no-allow-other", "disk", "share"], check=True)
     try:
         with contextlib.closing(create(name="share/app.db")) as app:
-            with Service("follow", "share/app.db", prefix=["env"]) as follower:
-                assert follower.first_line.startswith("maniac: warning:") and "is on FUSE" in follower.first_line
+            with Service("follow", "share/app.db", prefix=["env"]) as capture:
+                assert capture.first_line.startswith("maniac: warning:") and "is on FUSE" in capture.first_line
                 assert "is on FUSE" in maniac("status", "share/app.db")
             app.execute("INSERT INTO t VALUES (1, 'mistake')")
             assert "--assume-locks" in maniac("revert", "share/app.db", 2, "--apply", "--yes", code=1)

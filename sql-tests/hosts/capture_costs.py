@@ -1,4 +1,4 @@
-"""What a follower reads after a restart, how it shows long work, and what its history costs."""
+"""What a capture reads after a restart, how it shows long work, and what its history costs."""
 
 import concurrent.futures
 import contextlib
@@ -185,11 +185,11 @@ def waiting_for_a_checkpoint_is_no_hang():
             db.execute("CREATE TABLE large AS SELECT zeroblob(20000000)")
             waiter = pool.submit(run, "CALL maniac_wait('app', timeout := '15 seconds')")
             time.sleep(18)
-            assert not waiter.done() and value(store(), "SELECT state FROM maniac_follower") in ("following", "waiting")
-            eventually(lambda: value(store(), "SELECT state FROM maniac_follower") == "waiting")
+            assert not waiter.done() and value(store(), "SELECT state FROM maniac_capture") in ("following", "waiting")
+            eventually(lambda: value(store(), "SELECT state FROM maniac_capture") == "waiting")
             maniac("status", "app.db", code=3)
         assert_equal_to_file()
-        assert value(store(), "SELECT state FROM maniac_follower") == "following"
+        assert value(store(), "SELECT state FROM maniac_capture") == "following"
 
 
 def a_stuck_thread_is_reported():
@@ -197,7 +197,7 @@ def a_stuck_thread_is_reported():
     with Service(), contextlib.closing(store()) as reader:
         with locked(*PACK_NUMBER_LOCKS):
             fill(db, 20)
-            eventually(lambda: value(reader, "SELECT state FROM maniac_follower") == "unresponsive")
+            eventually(lambda: value(reader, "SELECT state FROM maniac_capture") == "unresponsive")
         assert_equal_to_file()
 
 

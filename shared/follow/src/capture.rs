@@ -1,4 +1,4 @@
-//! Starts and stops following a file, and waits for a follower in any process.
+//! Starts and stops following a file, and waits for a capture in any process.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -18,7 +18,7 @@ use crate::scheduler::{PeriodicCheck, Scheduled, register};
 use crate::status_file::{Phase, StatusFile};
 use crate::worker::Worker;
 
-/// The interval at which a waiting caller reports progress, and checks that a follower runs.
+/// The interval at which a waiting caller reports progress, and checks that a capture runs.
 const WAIT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Receives the phase, with its completed and its total bytes. Returning false cancels the wait.
@@ -67,40 +67,40 @@ fn check_format(file: &Path) -> Result<(), FollowError> {
     }
 }
 
-/// Follows a file in the background, or stands by while another follower does. Dropping it records
+/// Follows a file in the background, or stands by while another capture does. Dropping it records
 /// the last transactions and stops.
-pub struct FileFollower {
+pub struct FileCapture {
     store: Arc<Store>,
     path: PathBuf,
     worker: Arc<Scheduled<Worker>>,
 }
 
-impl FileFollower {
+impl FileCapture {
     /// Makes the store's main branch follow `file`, and returns at once. The branch is read-only
     /// from then on, until [`unfollow`]. `replaces` allows a branch that has other content, which
     /// remains in the history.
     ///
     /// # Errors
     /// `Refused` if the file or the store is unsuitable, and `Io` or `Store` on an I/O error.
-    pub fn start(store: &Arc<Store>, file: &Path, replaces: bool) -> Result<FileFollower, FollowError> {
-        let (location, status) = FileFollower::prepare(store, file, replaces)?;
+    pub fn start(store: &Arc<Store>, file: &Path, replaces: bool) -> Result<FileCapture, FollowError> {
+        let (location, status) = FileCapture::prepare(store, file, replaces)?;
         let path = location.path.clone();
         let heartbeat = Heartbeat::new(status.clone());
         let worker = register(Arc::downgrade(&heartbeat) as Weak<dyn PeriodicCheck>)
             .and_then(|()| Scheduled::start(|waker| Worker::new(store.clone(), location, status, heartbeat, waker)));
-        Ok(FileFollower {
+        Ok(FileCapture {
             store: store.clone(),
             path,
             worker: worker.map_err(FollowError::io(file, "start a thread for"))?,
         })
     }
 
-    /// Like [`FileFollower::start`] with `replaces`, but leaves reading the file to the next follower.
+    /// Like [`FileCapture::start`] with `replaces`, but leaves reading the file to the next capture.
     ///
     /// # Errors
-    /// As for [`FileFollower::start`].
+    /// As for [`FileCapture::start`].
     pub fn assign(store: &Arc<Store>, file: &Path) -> Result<(), FollowError> {
-        let (Location { path, .. }, status) = FileFollower::prepare(store, file, true)?;
+        let (Location { path, .. }, status) = FileCapture::prepare(store, file, true)?;
         if let Ok(Some(header)) = DatabaseFile::open(&path).and_then(|database| database.header()) {
             status.set_wal(header.is_wal)?;
         }
@@ -132,7 +132,7 @@ impl FileFollower {
         Ok((location, status))
     }
 
-    /// Returns true if this follower has been started for `file`, and has not ended.
+    /// Returns true if this capture has been started for `file`, and has not ended.
     pub fn follows(&self, file: &Path) -> bool {
         self.is_alive() && Os.resolve(file).is_ok_and(|path| path == self.path)
     }
@@ -145,17 +145,17 @@ impl FileFollower {
     ///
     /// # Errors
     /// `Reported` if the file cannot be followed at present, `Timeout` after `timeout` without
-    /// progress, and `Interrupted` if `on_progress` returns false. The follower keeps trying.
+    /// progress, and `Interrupted` if `on_progress` returns false. The capture keeps trying.
     pub fn catch_up(&self, timeout: Duration, on_progress: OnProgress<'_>) -> Result<(), FollowError> {
-        let has_follower = || {
+        let has_capture = || {
             self.worker.wake(true);
             Ok(self.is_alive())
         };
         self.store.check_process()?;
-        if wait(&self.store, timeout, on_progress, &has_follower)? { Ok(()) } else { self.check() }
+        if wait(&self.store, timeout, on_progress, &has_capture)? { Ok(()) } else { self.check() }
     }
 
-    /// Returns the follower's current error, without waiting.
+    /// Returns the capture's current error, without waiting.
     ///
     /// # Errors
     /// `Reported` if the file cannot be followed at present, and `Refused` if following has ended.
@@ -168,7 +168,7 @@ impl FileFollower {
     }
 }
 
-impl Drop for FileFollower {
+impl Drop for FileCapture {
     fn drop(&mut self) {
         if self.store.check_process().is_err() {
             // The watches and the locks belong to the parent of this forked child.
@@ -180,11 +180,11 @@ impl Drop for FileFollower {
     }
 }
 
-/// Like [`FileFollower::catch_up`], for a caller that has only the store. Returns at once if no
+/// Like [`FileCapture::catch_up`], for a caller that has only the store. Returns at once if no
 /// process follows a file into it.
 ///
 /// # Errors
-/// As for [`FileFollower::catch_up`], and `Io` if the caller may not write to the store.
+/// As for [`FileCapture::catch_up`], and `Io` if the caller may not write to the store.
 pub fn catch_up(store: &Arc<Store>, timeout: Duration) -> Result<(), FollowError> {
     if store.followed_file().path()?.is_some() {
         wait(store, timeout, &mut |_, _| true, &|| is_running(store))?;
@@ -195,7 +195,7 @@ pub fn catch_up(store: &Arc<Store>, timeout: Duration) -> Result<(), FollowError
 /// Makes the main branch writable again.
 ///
 /// # Errors
-/// `Refused` while a follower runs, and `Store` on an I/O error.
+/// `Refused` while a capture runs, and `Store` on an I/O error.
 pub fn unfollow(store: &Store) -> Result<(), FollowError> {
     let Some(_lock) = TaskLock::take(&**store.disk(), store.path(), Task::FollowFile)? else {
         let message = format!("another connection is following a file into {}: stop it first", store.path().display());
@@ -208,17 +208,17 @@ pub(crate) fn is_running(store: &Store) -> Result<bool, FollowError> {
     Ok(TaskLock::is_taken(&**store.disk(), store.path(), Task::FollowFile)?)
 }
 
-/// Returns false if `has_follower` does so before the follower has answered.
+/// Returns false if `has_capture` does so before the capture has answered.
 fn wait(
     store: &Store,
     timeout: Duration,
     on_progress: OnProgress<'_>,
-    has_follower: &dyn Fn() -> Result<bool, FollowError>,
+    has_capture: &dyn Fn() -> Result<bool, FollowError>,
 ) -> Result<bool, FollowError> {
     let file = StatusFile::open(store, Open::Create)?;
     let request = file.request(store)?;
     let (mut earlier, mut progressed_at) = (file.read()?, Instant::now());
-    while has_follower()? {
+    while has_capture()? {
         store.wait_until(Some(WAIT_INTERVAL), || file.read().map_or(true, |status| status.answer >= request))?;
         let status = file.read()?;
         let (phase, bytes) = status.phase();
