@@ -278,7 +278,7 @@ def inlined_rows():
     shop.duck(f"CALL maniac_map('shop', 't', history_table := 'past'); CALL maniac_view('shop', 'facts', '{FACTS}')")
     shop.commit("UPDATE t SET n = 0 WHERE id < 4"), shop.duck(WAIT), shop.duck.kill()
     old = shop.client()
-    old(f"""DELETE FROM __ducklake_metadata_lake.ducklake_metadata WHERE key = 'data_inlining_row_limit';
+    old("""DELETE FROM __ducklake_metadata_lake.ducklake_metadata WHERE key = 'data_inlining_row_limit';
         DETACH lake; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_INLINING_ROW_LIMIT 200); USE lake.shop;
         UPDATE past SET n = n WHERE id < 9; UPDATE t SET n = n WHERE id = 9; DELETE FROM log WHERE id = 1""")
     rows = old("FROM past ORDER BY ALL")
