@@ -24,7 +24,7 @@ class RoutedCursor(sqlite3.Cursor):
             return _execute(self, rewritten, parameters)
         except sqlite3.OperationalError as error:
             # Another connection may have changed the schema since the query was rewritten.
-            if rewritten is sql or "maniac: stale: " not in str(error):
+            if rewritten == sql or "maniac: stale: " not in str(error):
                 raise
         return _execute(self, sql, parameters)
 
