@@ -121,7 +121,10 @@ impl Rebuilder {
             self.require(if has("log") { "the store has lost the name of its file" } else { "the store was deleted" });
             return self.is_needed();
         }
-        let has_other_cause = failure.is(Kind::NewerFormat) || blames_bucket && failure.is(Kind::Unavailable);
+        // A failed read of a local file is `Unavailable` too. Only its path distinguishes it.
+        let directory = format!("{}/", self.store().file_name().unwrap_or_default().to_string_lossy());
+        let is_outage = blames_bucket && failure.is(Kind::Unavailable) && !failure.message.contains(&directory);
+        let has_other_cause = failure.is(Kind::NewerFormat) || is_outage;
         Ok(!is_expected && self.explains((!has_other_cause).then_some(failure.message.as_str()))?)
     }
 
