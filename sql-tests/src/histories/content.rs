@@ -12,7 +12,7 @@ use crate::value::{Value, parse_hex};
 const ROWID: &str = "_rowid_";
 
 /// What SQLite has, by the tables' names.
-pub type Source = BTreeMap<String, SourceTable>;
+pub type SourceContent = BTreeMap<String, SourceTable>;
 
 #[derive(Debug)]
 pub struct SourceTable {
@@ -50,8 +50,8 @@ pub struct Terms {
 }
 
 /// Reads the tables of the version that the session has open.
-pub fn source(session: &mut Session) -> Result<Source, Failure> {
-    let mut source = Source::new();
+pub fn source(session: &mut Session) -> Result<SourceContent, Failure> {
+    let mut source = SourceContent::new();
     // What hex() shows of a text is in the database's own encoding.
     let wide = session.run("PRAGMA encoding")? == [[Value::Text("UTF-16le".into())]];
     for shape in shapes(session)? {
@@ -125,7 +125,7 @@ pub fn shown(duckdb: &mut Session, schema: &str, at: &str) -> Result<Shown, Fail
 }
 
 /// Reads a mirror's tables as they were at a version.
-pub fn past(duckdb: &mut Session, mirror: &str, version: i64, source: &Source) -> Result<Shown, Failure> {
+pub fn past(duckdb: &mut Session, mirror: &str, version: i64, source: &SourceContent) -> Result<Shown, Failure> {
     let mut tables = BTreeMap::new();
     for (name, table) in source {
         let query = literal(&format!("FROM {}", quote(name)));
@@ -174,7 +174,7 @@ impl ShownTable {
 }
 
 /// What differs between a mirror and its source, or how many values were compared.
-pub fn differences(source: &Source, shown: &Shown, terms: Terms) -> Result<usize, String> {
+pub fn differences(source: &SourceContent, shown: &Shown, terms: Terms) -> Result<usize, String> {
     let names = |names: Vec<&String>| format!("{names:?}");
     if source.keys().ne(shown.tables.keys()) {
         let (has, shows) = (names(source.keys().collect()), names(shown.tables.keys().collect()));

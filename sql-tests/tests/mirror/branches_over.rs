@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::histories::content::{self, Source, Terms};
+use maniac_sql_tests::histories::content::{self, SourceContent, Terms};
 use maniac_sql_tests::histories::values::Mismatches;
 use maniac_sql_tests::histories::{Historian, Log, literal, quote};
 use maniac_sql_tests::{Kind, Session, Tools, Value, number};
@@ -193,7 +193,7 @@ impl Case {
         self.duckdb.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
-    fn source(&mut self, index: usize, version: i64) -> Source {
+    fn source(&mut self, index: usize, version: i64) -> SourceContent {
         self.reader.open(&format!("{STORE}&branch={}&at={version}", BRANCHES[index].0)).unwrap();
         content::source(&mut self.reader).unwrap()
     }

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::histories::content::{self, Source, Terms};
+use maniac_sql_tests::histories::content::{self, SourceContent, Terms};
 use maniac_sql_tests::histories::values::Mismatches;
 use maniac_sql_tests::histories::{Historian, Log};
 use maniac_sql_tests::{Kind, Session, Tools, Value, number};
@@ -58,7 +58,7 @@ struct Case {
     /// handed from one to another.
     threads: u64,
     lake_loaded: bool,
-    sources: BTreeMap<i64, Rc<Source>>,
+    sources: BTreeMap<i64, Rc<SourceContent>>,
     /// Values compared.
     compared: usize,
     /// Tables that were read from native tables and the lake at once.
@@ -348,7 +348,7 @@ impl Case {
     }
 
     /// The source at a version.
-    fn source(&mut self, version: i64) -> Rc<Source> {
+    fn source(&mut self, version: i64) -> Rc<SourceContent> {
         if let Some(source) = self.sources.get(&version) {
             return source.clone();
         }

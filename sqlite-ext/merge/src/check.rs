@@ -20,7 +20,7 @@ use crate::matching::Matching;
 use crate::outcome::{Applied, Merged};
 use crate::planner::MergePlan;
 use crate::schema_cache::schema_of;
-use crate::sides::{Sides, Source};
+use crate::sides::{Incoming, Sides};
 
 /// Returns the conflicts of a plan, and whether they prevent it.
 pub fn planned(plan: &MergePlan, policy: Policy) -> Applied {
@@ -54,7 +54,7 @@ impl Check<'_> {
             ["schema_version", "user_version", "application_id"]
                 .map(|name| db.pragma_query_value(Some("main"), name, |row| row.get::<_, i64>(0)).ok())
         };
-        let before = matches!(self.sides.source, Source::Revert { .. }).then(header);
+        let before = matches!(self.sides.source, Incoming::Revert { .. }).then(header);
         let (trial, applied) = (Savepoint::begin(db)?, &mut merged.applied);
         let source_changed = self.attempt(policy, applied)?;
         if !applied.rolled_back && applied.rows == 0 && before.is_some_and(|before| before == header()) {
@@ -102,7 +102,7 @@ impl Check<'_> {
                 applied.conflicts.extend(plan.superseded.into_iter().filter(|_| !applied.rolled_back));
                 if let Some(Matching { alignment, .. }) = &self.sides.matching
                     && !applied.rolled_back
-                    && !matches!(self.sides.source, Source::Base)
+                    && !matches!(self.sides.source, Incoming::Base)
                 {
                     [applied.renumbered, applied.renumbered_source] =
                         alignment.record(db, [ours, theirs], &plan.renumbered, &plan.renamed)?;

@@ -23,7 +23,7 @@ use crate::options::Options;
 use crate::outcome::{Applied, Merged};
 use crate::review::keep_for_review;
 use crate::schema_cache::schema_of;
-use crate::sides::{Sides, Source};
+use crate::sides::{Incoming, Sides};
 use crate::virtual_base::Base;
 
 /// Merges the branch named `source`, by a fast-forward if possible.
@@ -31,7 +31,7 @@ use crate::virtual_base::Base;
 /// # Errors
 /// `BadRename`, `AmbiguousRename`, `UnmatchedRows` or `Host`. [`Merged::outcome`] reports conflicts.
 pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) -> Result<Merged> {
-    let (source, ours) = (Source::Branch(source), branch.vfs.snapshot(db)?);
+    let (source, ours) = (Incoming::Branch(source), branch.vfs.snapshot(db)?);
     let (bases, theirs) = source.resolve(&ours)?;
     // A source without new commits merges even if a schema is unreadable.
     if bases.is_up_to_date && bases.newest.version() == theirs.version() {
@@ -43,7 +43,7 @@ pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) 
 }
 
 /// Merges changes row by row.
-pub fn merge_rows(db: &Connection, branch: &Branch, source: Source<'_>, options: &Options) -> Result<Merged> {
+pub fn merge_rows(db: &Connection, branch: &Branch, source: Incoming<'_>, options: &Options) -> Result<Merged> {
     if options.is_dry_run {
         let ours = branch.head()?;
         if is_self_contained(&ours)? && is_self_contained(&source.resolve(&ours)?.1)? {
@@ -58,11 +58,11 @@ pub fn merge_rows(db: &Connection, branch: &Branch, source: Source<'_>, options:
     let mut check = Check { db, guard, atomic, sides: sides(db, branch.vfs, ours, source, options)? };
     let (merged, has_changes) = check.run(options.policy)?;
     if has_changes && !options.is_dry_run {
-        if matches!(source, Source::Origin) {
+        if matches!(source, Incoming::Origin) {
             keep_for_review(db, ours, &merged.applied.conflicts)?;
         }
         match source {
-            Source::Revert { .. } => check.atomic.commit()?,
+            Incoming::Revert { .. } => check.atomic.commit()?,
             _ => check.atomic.commit_merge(&check.sides.theirs)?,
         }
         tracing::info!(rows = merged.applied.rows, "merge committed");
@@ -74,7 +74,7 @@ pub fn merge_rows(db: &Connection, branch: &Branch, source: Source<'_>, options:
 pub fn preview(
     vfs: &dyn Vfs,
     ours: &Snapshot,
-    source: Source<'_>,
+    source: Incoming<'_>,
     options: &Options,
     checks_keys: bool,
 ) -> Result<(Merged, Snapshot)> {
@@ -103,7 +103,7 @@ fn sides<'m>(
     db: &Connection,
     vfs: &dyn Vfs,
     ours: &Snapshot,
-    source: Source<'m>,
+    source: Incoming<'m>,
     options: &Options,
 ) -> Result<Sides<'m>> {
     if options.scope.is_some() {

@@ -15,7 +15,7 @@ use crate::options::{Options, Renumbers};
 use crate::outcome::Merged;
 use crate::rules::{Rules, bad_rule};
 use crate::schema_cache::schema_of;
-use crate::sides::Source;
+use crate::sides::Incoming;
 use crate::upgrade::milestones;
 
 /// A sync pulls this often before it gives up, if other clones keep pushing first.
@@ -63,7 +63,7 @@ fn merge_fetched(
             return Ok(Merged { ancestor, source, is_fast_forward: true, ..Merged::default() });
         }
     }
-    merge_rows(db, main, Source::Origin, options)
+    merge_rows(db, main, Incoming::Origin, options)
 }
 
 /// Fetches, and then pushes the head of `main` without the rows of its local tables. Returns false

@@ -28,7 +28,7 @@ use crate::virtual_base::{self, Base};
 
 /// The changes that a merge brings into the branch.
 #[derive(Clone, Copy)]
-pub enum Source<'s> {
+pub enum Incoming<'s> {
     /// Those of the branch with this name.
     Branch(&'s str),
     /// Those of the origin. Its column order is kept, so that other clones see only appended
@@ -40,14 +40,14 @@ pub enum Source<'s> {
     Revert { before: &'s Snapshot, after: &'s Snapshot },
 }
 
-impl Source<'_> {
+impl Incoming<'_> {
     /// Returns the merge bases and the source's snapshot.
     pub fn resolve(self, ours: &Snapshot) -> Result<(MergeBases, Snapshot)> {
         let name = match self {
-            Source::Branch(name) => name,
-            Source::Origin => maniac_sync::TRACKING_BRANCH,
-            Source::Base => unreachable!("merge bases are found by the merge that needs them"),
-            Source::Revert { before, after } => {
+            Incoming::Branch(name) => name,
+            Incoming::Origin => maniac_sync::TRACKING_BRANCH,
+            Incoming::Base => unreachable!("merge bases are found by the merge that needs them"),
+            Incoming::Revert { before, after } => {
                 let bases =
                     MergeBases { newest: after.clone(), others: Vec::new(), pruned: Vec::new(), is_up_to_date: true };
                 return Ok((bases, before.clone()));
@@ -63,7 +63,7 @@ type MergeBasesWith<'m> = &'m dyn Fn(&Rc<Identities>, &Base, [&Node; 2], Policy)
 
 /// The inputs of a merge.
 pub struct Sides<'m> {
-    pub source: Source<'m>,
+    pub source: Incoming<'m>,
     bases: MergeBases,
     pub ours: Snapshot,
     pub theirs: Snapshot,
@@ -81,7 +81,7 @@ pub struct Sides<'m> {
 
 impl<'m> Sides<'m> {
     fn new(
-        source: Source<'m>,
+        source: Incoming<'m>,
         (bases, theirs): (MergeBases, Snapshot),
         ours: Snapshot,
         options: &Options,
@@ -93,7 +93,7 @@ impl<'m> Sides<'m> {
     /// Returns the inputs of a merge or a pull. `db` has the content of `ours`.
     pub fn of_merge(
         db: &Connection,
-        source: Source<'m>,
+        source: Incoming<'m>,
         ours: &Snapshot,
         options: &Options,
         merge: MergeBasesWith<'_>,
@@ -104,7 +104,7 @@ impl<'m> Sides<'m> {
     }
 
     /// Returns the inputs of an undo with its plan. Its rows get new ids if a rule asks for that.
-    pub fn of_undo(source: Source<'m>, ours: &Snapshot, options: &Options) -> Result<Sides<'m>> {
+    pub fn of_undo(source: Incoming<'m>, ours: &Snapshot, options: &Options) -> Result<Sides<'m>> {
         let mut sides = Sides::new(source, source.resolve(ours)?, ours.clone(), options);
         let mut plan = sides.plan(options.policy, &HashSet::new())?;
         if !plan.reused_ids.is_empty() {
@@ -125,7 +125,8 @@ impl<'m> Sides<'m> {
     ) -> Result<Sides<'m>> {
         let (matching, [newest, ours, theirs]) = Matching::new(identities, base, nodes, OURS, &Default::default())?;
         let bases = MergeBases { newest, others: Vec::new(), pruned: Vec::new(), is_up_to_date: false };
-        let mut sides = Sides { matching: Some(matching), ..Sides::new(Source::Base, (bases, theirs), ours, options) };
+        let mut sides =
+            Sides { matching: Some(matching), ..Sides::new(Incoming::Base, (bases, theirs), ours, options) };
         sides.read_constraints(db)?;
         let mut renumbered = sides.constraints.take().unwrap_or_default().renumbered;
         renumbered.extend(identities.tables.iter().cloned());
@@ -136,7 +137,7 @@ impl<'m> Sides<'m> {
     /// Reduces the bases to one in the schema version of both sides, and gives each row one id.
     fn match_rows(&mut self, merge: MergeBasesWith<'_>) -> Result<()> {
         let (snapshots, is_pull) =
-            ([&self.bases.newest, &self.ours, &self.theirs], matches!(self.source, Source::Origin));
+            ([&self.bases.newest, &self.ours, &self.theirs], matches!(self.source, Incoming::Origin));
         let identities =
             Rc::new(Identities::read(snapshots, self.constraints.as_ref(), self.rules(self.options.policy)?, is_pull)?);
         let base = virtual_base::build(&self.bases, &|base, nodes, policy| merge(&identities, base, nodes, policy))?;
@@ -172,7 +173,7 @@ impl<'m> Sides<'m> {
 
     /// Enables renumbering for the tables that the rules or the options name.
     fn read_constraints(&mut self, db: &Connection) -> Result<()> {
-        let (rules, is_pull) = (self.rules(self.options.policy)?, matches!(self.source, Source::Origin));
+        let (rules, is_pull) = (self.rules(self.options.policy)?, matches!(self.source, Incoming::Origin));
         let is_renumbered = |table: &&Arc<Table>| match self.options.renumbers {
             _ if rules.is_local(&table.name) || is_bookkeeping(table) => false,
             // Nothing refers to a row without a key, and two devices may well record equal events.
@@ -209,7 +210,7 @@ impl<'m> Sides<'m> {
             policy,
             renames: &self.options.renames,
             theirs_first,
-            has_their_order: matches!(self.source, Source::Origin),
+            has_their_order: matches!(self.source, Incoming::Origin),
             renumber: self.constraints.as_ref(),
             rules: &self.rules(policy)?,
             may_repeat: self.options.may_repeat,

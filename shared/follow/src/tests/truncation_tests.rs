@@ -23,7 +23,7 @@ use crate::wal::log_file::checksum;
 const PAGES: u32 = (CHUNK_BYTES / PAGE) as u32 + 8;
 
 #[derive(Clone, Copy, PartialEq)]
-enum Source {
+enum Scenario {
     Rollback,
     WithoutWal,
     /// The WAL has one commit, with this number of pages.
@@ -32,9 +32,9 @@ enum Source {
 }
 
 /// Returns the two pages of the fixture, followed by unused pages that consist of `filler`.
-fn database(source: Source, filler: u8) -> Vec<u8> {
+fn database(scenario: Scenario, filler: u8) -> Vec<u8> {
     let mut bytes = [1, 2].map(|no| &WAL[frame(no) + 24..][..PAGE]).concat();
-    bytes[18..20].fill(if source == Source::Rollback { 1 } else { 2 });
+    bytes[18..20].fill(if scenario == Scenario::Rollback { 1 } else { 2 });
     bytes[28..32].copy_from_slice(&PAGES.to_be_bytes());
     bytes.resize(PAGES as usize * PAGE, filler);
     bytes
@@ -51,10 +51,10 @@ fn wal(page_count: u32) -> Vec<u8> {
 
 /// Records a file with the filler 1, and then compares one with the filler 2, which is truncated to
 /// `pages` after `polls`. Returns the size of the branch, and the fillers that it has.
-fn compare(source: Source, polls: usize, pages: u32) -> (u32, Vec<u8>) {
+fn compare(scenario: Scenario, polls: usize, pages: u32) -> (u32, Vec<u8>) {
     let directory = tempfile::tempdir().unwrap();
     let [path, link, store] = ["app.db", "link", "store"].map(|name| directory.path().join(name));
-    fs::write(&path, database(source, 1)).unwrap();
+    fs::write(&path, database(scenario, 1)).unwrap();
     // A change through another name raises no event for the database.
     fs::hard_link(&path, &link).unwrap();
     let store = open_store(&path, &store, &KeyChoice::default()).unwrap();
@@ -64,11 +64,11 @@ fn compare(source: Source, polls: usize, pages: u32) -> (u32, Vec<u8>) {
     let mut session = Session::open(&store, &mut events, None, None).unwrap();
     while matches!(session.poll(&mut events, &mut recorder), Ok(Poll::Deferred)) {}
 
-    fs::write(&path, database(source, 2)).unwrap();
-    if let Source::Wal(page_count) = source {
+    fs::write(&path, database(scenario, 2)).unwrap();
+    if let Scenario::Wal(page_count) = scenario {
         fs::write(Role::Wal.path(&path), wal(page_count)).unwrap();
     }
-    let baseline = (source == Source::Resumed).then(|| Baseline {
+    let baseline = (scenario == Scenario::Resumed).then(|| Baseline {
         stamp: FileStamp::read(&DatabaseFile::open(&path).unwrap()).unwrap().0,
         pages: CommonPages { last: PAGES, except: (3..=PAGES).collect(), backfilled: 0 },
     });
@@ -87,35 +87,35 @@ fn compare(source: Source, polls: usize, pages: u32) -> (u32, Vec<u8>) {
     (head.page_count(), fillers)
 }
 
-fn assert_truncation_is_no_version(source: Source) {
-    assert_eq!(compare(source, 0, PAGES), (PAGES, vec![2]));
+fn assert_truncation_is_no_version(scenario: Scenario) {
+    assert_eq!(compare(scenario, 0, PAGES), (PAGES, vec![2]));
     for (polls, pages) in [(0, 0), (1, 0), (1, PAGES - 4)] {
-        assert_eq!(compare(source, polls, pages), (PAGES, vec![1]), "{pages} pages after {polls} polls");
+        assert_eq!(compare(scenario, polls, pages), (PAGES, vec![1]), "{pages} pages after {polls} polls");
     }
 }
 
 #[test]
 fn is_no_version_with_a_rollback_journal() {
-    assert_truncation_is_no_version(Source::Rollback);
+    assert_truncation_is_no_version(Scenario::Rollback);
 }
 
 #[test]
 fn is_no_version_without_a_wal() {
-    assert_truncation_is_no_version(Source::WithoutWal);
+    assert_truncation_is_no_version(Scenario::WithoutWal);
 }
 
 #[test]
 fn is_no_version_beside_a_wal() {
-    assert_truncation_is_no_version(Source::Wal(PAGES));
+    assert_truncation_is_no_version(Scenario::Wal(PAGES));
 }
 
 #[test]
 fn is_no_version_after_a_restart() {
-    assert_truncation_is_no_version(Source::Resumed);
+    assert_truncation_is_no_version(Scenario::Resumed);
 }
 
 #[test]
 fn a_commit_explains_a_short_file() {
-    assert_eq!(compare(Source::Wal(PAGES - 4), 1, PAGES - 4), (PAGES - 4, vec![2]));
-    assert_eq!(compare(Source::Wal(PAGES + 1), 0, PAGES), (PAGES + 1, vec![2, 0]));
+    assert_eq!(compare(Scenario::Wal(PAGES - 4), 1, PAGES - 4), (PAGES - 4, vec![2]));
+    assert_eq!(compare(Scenario::Wal(PAGES + 1), 0, PAGES), (PAGES + 1, vec![2, 0]));
 }

@@ -15,7 +15,7 @@ use crate::merge::{merge_rows, preview};
 use crate::options::Options;
 use crate::outcome::Merged;
 use crate::planner::Scope;
-use crate::sides::Source;
+use crate::sides::Incoming;
 
 /// A revert of versions, or a merge of a branch into a followed file.
 pub struct Undo {
@@ -113,8 +113,10 @@ impl Undo {
         Ok(Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, self.checks_foreign_keys)])?)
     }
 
-    pub(super) fn source(&self) -> Source<'_> {
-        self.reverted.as_ref().map_or(Source::Branch(&self.merged), |[before, after]| Source::Revert { before, after })
+    pub(super) fn source(&self) -> Incoming<'_> {
+        self.reverted
+            .as_ref()
+            .map_or(Incoming::Branch(&self.merged), |[before, after]| Incoming::Revert { before, after })
     }
 }
 
@@ -128,7 +130,7 @@ pub fn revert(db: &Connection, branch: &Branch, version: i64, options: &Options)
         scope: Some(Scope { is_revert: true, is_forced: options.is_forced, ..Scope::default() }),
         ..options.clone()
     };
-    merge_rows(db, branch, Source::Revert { before, after }, &options)
+    merge_rows(db, branch, Incoming::Revert { before, after }, &options)
 }
 
 /// Returns the snapshots before and after a version, or the ends of a range.
