@@ -61,7 +61,7 @@ pub fn choose<T: Copy>(option: &str, text: &str, choices: &[(&str, T)]) -> Resul
 }
 
 impl Encoding {
-    /// Replaces the options that are given.
+    /// Replaces the options that are given. Fails with `BadEventOption` for an unknown value.
     pub fn with(
         self,
         format: Option<&str>,
