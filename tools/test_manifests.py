@@ -24,6 +24,12 @@ class Manifests(unittest.TestCase):
                 declared = re.findall(r"^(?:pub )?mod (\w+);", folder.read_text(), re.MULTILINE)
                 self.assertEqual({path.stem for path in folder.parent.glob("*.rs")} - {"mod"}, set(declared), f"declare each file in {folder}")
 
+    def test_no_crate_disables_the_unit_tests_that_it_has(self):
+        for manifest in MANIFESTS:
+            if not tomllib.loads(manifest.read_text()).get("lib", {}).get("test", True):
+                ignored = [path for path in manifest.parent.glob("src/**/*.rs") if "#[test]" in path.read_text()]
+                self.assertEqual(ignored, [], f"remove `test = false` from {manifest}")
+
     def test_no_smoke_test_is_where_make_test_does_not_compile_it(self):
         files = [path for crate in ("oracle", "torture") for path in ROOT.glob(f"sql-tests/{crate}/tests/**/*.rs")]
         self.assertIn(ROOT / "sql-tests/oracle/tests/random.rs", files)

@@ -90,7 +90,8 @@ def help_and_completions():
     script, page = maniac("completions", "bash"), (ROOT / "docs/command.md").read_text()
     subprocess.run(["bash", "-n"], input=script, text=True, check=True)
     for name in names:
-        assert f"Examples:\n  maniac {name} " in maniac(name, "--help") and name in script and f"`maniac {name}" in page, name
+        assert name in script and f"`maniac {name}" in page, name
+    assert "Examples:\n  maniac follow " in maniac("follow", "--help")
 
 
 def with_frames(file):
@@ -155,9 +156,8 @@ def backups():
 def serve():
     os.mkdir("etc")
     config = pathlib.Path("etc/maniac.toml")
-    for text, error in ('fiel = "x"', "unknown field `fiel`"), ("", "number 1 needs `file`"):
-        config.write_text(f"[[database]]\n{text}")
-        assert error in maniac("serve", config, code=1)
+    config.write_text('[[database]]\nfiel = "x"')
+    assert "unknown field `fiel`" in maniac("serve", config, code=1)
     maniac("serve", ROOT / "clients/cli/maniac.toml", "--check")
     config.write_text(
         f'[[database]]\nfile = "../app.db"\nretention = "30 days"\nremote = "{BUCKET}"\nremote_options = {{ upload_interval = "10ms" }}\n'

@@ -100,7 +100,6 @@ def options():
     assert [event.topic for event in of_sql(db, None, None, None, "x", '["t"]', "no_data")] == ["x.transaction", "x", "x.transaction"]
     assert 'no ordinary table "none"' in maniac(*PUBLISH, SHOP, "-", "--table", "none", code=1)
     assert "cannot start a topic" in maniac(*PUBLISH, SHOP, "-", "--name", "a.b", code=1)
-    assert "cannot publish to redis://" in maniac(*PUBLISH, SHOP, "redis://localhost", code=2)
     with subprocess.Popen([MANIAC, *PUBLISH, SHOP, "nats://user:secret@127.0.0.1:1"], stderr=subprocess.PIPE, text=True) as early:
         line = early.stderr.readline()
         early.kill()

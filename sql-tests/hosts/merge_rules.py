@@ -95,11 +95,6 @@ def stale_rules():
     for target, text, message in [
         ("u.n", "sum", "no such"),
         ("t.x", "max", "no column x"),
-        ("t.id", "min", "primary key"),
-        ("t.s", "sum", "holds text"),
-        ("t", "sum", "needs a column"),
-        ("t.n", "local", "whole table"),
-        ("t", "newest by x", "no column x"),
         ("t.n", "mean", "is none of"),
     ]:
         fails(lambda script=f"SELECT maniac_merge_rule('{target}', '{text}')": db.execute(script), message)

@@ -201,27 +201,12 @@ def refusals():
         INSERT INTO users(name) SELECT i FROM {numbers(10001)}; INSERT INTO events(name) SELECT name FROM users""")
     head = value(db, "SELECT version FROM maniac_store")
     for script, reason in {
-        "UPDATE users SET score = (SELECT max(score) FROM users)": "also changes",
-        "UPDATE pairs SET price = u.price FROM users u WHERE u.name > pairs.name": "without an equality",
         "DELETE FROM users WHERE name IN search": "virtual",
-        "CREATE TABLE x AS SELECT 1 FROM notes, users": "without an equality",
-        "CREATE TABLE x AS SELECT DISTINCT lower(name) FROM users": "combines",
-        "CREATE TABLE x AS SELECT count(*) FROM users": "combines",
-        "CREATE TABLE x AS SELECT sum(score) FROM users": "combines",
-        "DELETE FROM users WHERE random() > 0": "random",
-        "UPDATE users SET score = random(); UPDATE users SET price = score": "statement 2",
-        "CREATE TABLE x(a UNIQUE); INSERT OR IGNORE INTO x SELECT name FROM users": "IGNORE",
-        "CREATE TABLE x(a UNIQUE ON CONFLICT REPLACE); INSERT INTO x SELECT name FROM users": "IGNORE",
-        "CREATE TABLE x(id INTEGER PRIMARY KEY, a); INSERT INTO x(a) SELECT name FROM users": "new ids",
-        "CREATE TABLE x(id INTEGER PRIMARY KEY); INSERT INTO x SELECT score FROM users": "new ids",
-        "CREATE TABLE x AS SELECT name FROM users; UPDATE x SET name = rowid": "rowids",
         "UPDATE notes SET score = 1": "trigger",
         "INSERT INTO users(id) VALUES (0)": "10000 rows",
         "DELETE FROM search": "virtual",
         "CREATE TABLE x AS SELECT DISTINCT score FROM users": "value is NULL",
         "VACUUM": "can only have",
-        "ALTER TABLE missing ADD x": "no such table",
-        "-- THIS OPERATION CANNOT BE WRITTEN AS SQL": "RunPython",
     }.items():
         fails(lambda: call(db, "migration_start", "m", script), reason)
     assert value(db, "SELECT version FROM maniac_store") == head

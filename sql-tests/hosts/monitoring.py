@@ -233,12 +233,7 @@ def access():
     token, tls = f"token_file := '{token_file()}'", "tls_cert := 'cert.pem', tls_key := 'key.pem'"
     pathlib.Path("short").write_text("short")
     for arguments, message in [
-        ("address := '0.0.0.0'", "give token_file, tls_cert and tls_key"),
-        (f"address := '0.0.0.0', {token}", "other machines can reach"),
         (f"address := '::', {tls}", "other machines can reach"),
-        ("address := 'db.example'", "must be an IP address"),
-        ("token_file := 'short'", "at least 16"),
-        ("tls_cert := 'cert.pem'", "given together"),
         ("tls_cert := 'cert.pem', tls_key := 'short'", "tls_key short cannot be used"),
         ("port := 70000", "from 0 to 65535"),
         (f"port := {url.rsplit(':')[-1]}", "Choose another port"),

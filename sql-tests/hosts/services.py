@@ -214,7 +214,6 @@ def only_an_empty_prefix_is_not_found():
     assert "other objects" in maniac("restore", BUCKET, "new.db", code=1)
     assert not list(pathlib.Path().glob("*new.db*"))
     insert(1)
-    assert "empty `keyfile`" in maniac("serve", configure('[[database]]\nfile = "app.db"\nkeyfile = ""'), code=1)
     for name in "MANIAC_KEYFILE", "MANIAC_KEY":
         os.environ[name] = ""
         assert f"{name} is empty" in maniac("follow", "app.db", "--once", code=1)

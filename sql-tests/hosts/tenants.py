@@ -181,9 +181,6 @@ def errors():
     for arguments, text in [
         ("'tenants/a.maniac'", "has no wildcard"),
         ("'nowhere/*'", "cannot list the tenants"),
-        ("'s3://bucket/*'", "is a URL"),
-        ("'tenants/*/../*'", "after a wildcard"),
-        ("'tenants/[a'", "not a valid pattern"),
         ("'tenants/*', threads := 0", "out of range"),
         ("'tenants/*', mode := 'fast'", "is not known"),
         ("'tenants/*', thin_after := '1 day'", "give lake"),

@@ -17,6 +17,15 @@ fn the_arguments_are_consistent() {
 }
 
 #[test]
+fn the_help_of_each_command_has_examples() {
+    for command in Args::command().get_subcommands().filter(|command| !command.is_hide_set()) {
+        let name = command.get_name();
+        let help = Args::command().try_get_matches_from(["maniac", name, "--help"]).unwrap_err().to_string();
+        assert!(help.contains(&format!("Examples:\n  maniac {name} ")), "{help}");
+    }
+}
+
+#[test]
 fn errors_have_kinds_and_exit_codes() {
     let sqlite =
         |code, text: &str| Failure::from(rusqlite::Error::SqliteFailure(ffi::Error::new(code), Some(text.into())));
@@ -60,6 +69,7 @@ fn a_configuration_is_checked_and_its_paths_start_beside_it() {
     for (settings, reason) in [
         ("", "number 1 needs `file`"),
         ("stor = 'a'", "unknown field `stor`"),
+        ("file = 'a'\nkeyfile = ''", "empty `keyfile`"),
         ("file = 'a'\ncluster = {}", "cannot both follow"),
         ("store = 'a'\nremote_options = {}", "but no `remote`"),
         ("store = 'a'\n[[database]]\nstore = './a'", "number 2 has the same store"),

@@ -120,3 +120,30 @@ fn read_identity(cert: &Path, key: &Path) -> Result<(Arc<ServerConfig>, Certific
         .map_err(|error| unusable("tls_key", key, format!("it must be the key of {}: {error}", cert.display())))?;
     Ok((Arc::new(config), own))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsafe_or_incomplete_settings_are_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = |text: &str| {
+            let path = directory.path().join(text);
+            fs::write(&path, text).unwrap();
+            Some(path)
+        };
+        let on = |address: &str| ListenOptions { address: Some(address.into()), ..ListenOptions::default() };
+        for (options, reason) in [
+            (on("0.0.0.0"), "give token_file, tls_cert and tls_key"),
+            (on("db.example"), "must be an IP address"),
+            (ListenOptions { token_file: file("0123456789abcdef"), ..on("0.0.0.0") }, "other machines can reach"),
+            (ListenOptions { token_file: file("0123456789abcde"), ..on("localhost") }, "at least 16"),
+            (ListenOptions { tls_cert: file("cert"), ..on("localhost") }, "given together"),
+            (ListenOptions { tls_key: file("key"), ..on("localhost") }, "given together"),
+        ] {
+            let error = options.validate().expect_err(reason);
+            assert!(error.kind == Kind::Input && error.message.contains(reason), "{options:?}: {error:?}");
+        }
+    }
+}

@@ -73,8 +73,14 @@ mod tests {
         for directives in ["off", " ", "maniac_store=off"] {
             assert!(Filter::parse(directives).unwrap().is_none(), "{directives}");
         }
-        for directives in ["verbose", "maniac_store", "maniac_store=", "info,maniac=loud"] {
-            assert!(Filter::parse(directives).is_err(), "{directives}");
+        for (directives, reason) in [
+            ("verbose", "a level in MANIAC_LOG must be"),
+            ("maniac_store", "got 'maniac_store'"),
+            ("maniac_store=", "got ''"),
+            ("info,maniac=loud", "got 'loud'"),
+            ("h2=trace", "a target in MANIAC_LOG must begin"),
+        ] {
+            assert!(Filter::parse(directives).is_err_and(|error| error.contains(reason)), "{directives}");
         }
     }
 }

@@ -67,7 +67,6 @@ fn standard_error_receives_events_and_invalid_settings() {
     for (level, file, expected) in [
         ("info", "", "rebuilding HEAD"),
         ("verbose", "", "a level in MANIAC_LOG must be"),
-        ("h2=trace", "", "a target in MANIAC_LOG must begin"),
         ("info", "missing/maniac.log", "cannot open MANIAC_LOG_FILE"),
     ] {
         let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());

@@ -370,3 +370,26 @@ pub fn bad_rule(table: &str, column: &str, reason: String) -> MergeError {
     let target = if column.is_empty() { table.to_owned() } else { format!("{table}.{column}") };
     MergeError::BadRule { target, reason }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_must_fit_its_target() {
+        let sql = "CREATE TABLE t(id INTEGER PRIMARY KEY, n, s TEXT)";
+        let table = Table::from_sql("t", sql, Encoding::default()).unwrap();
+        for (column, rule, expected) in [
+            ("n", "sum", Ok(())),
+            ("", "newest by n", Ok(())),
+            ("x", "max", Err("t has no column x")),
+            ("id", "min", Err("id is part of the primary key")),
+            ("s", "sum", Err("s holds text")),
+            ("", "sum", Err("'sum' needs a column, as table.column")),
+            ("n", "local", Err("'local' is a rule for a whole table")),
+            ("", "newest by x", Err("t has no column x")),
+        ] {
+            assert_eq!(Rule::parse(rule).unwrap().check(&table, column), expected.map_err(String::from), "{rule}");
+        }
+    }
+}

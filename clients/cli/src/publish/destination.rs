@@ -59,3 +59,20 @@ impl Display for Destination {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_url_is_a_usage_error_that_hides_the_password() {
+        for (url, reason) in [
+            ("redis://user:secret@localhost", "cannot publish to redis://"),
+            ("user:secret@localhost:4222", "is not a URL"),
+        ] {
+            let failure = Destination::parse(url).err().expect(url);
+            assert!(failure.message.contains(reason) && !failure.message.contains("secret"), "{failure}");
+            assert_eq!(failure.kind.exit_code(), 2);
+        }
+    }
+}

@@ -173,7 +173,20 @@ fn tenant_name<'a>(pattern: &str, matched: &'a str) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use super::tenant_name;
+    use super::*;
+
+    #[test]
+    fn a_pattern_must_match_local_paths() {
+        for (pattern, reason) in [
+            ("tenants/a.maniac", "has no wildcard"),
+            ("s3://bucket/*", "is a URL"),
+            ("tenants/*/../*", "after a wildcard"),
+            ("tenants/[a", "not a valid pattern"),
+        ] {
+            let error = TenantListing::of_paths(pattern).err().expect(pattern);
+            assert!(error.kind() == Kind::Input && error.to_string().contains(reason), "{error}");
+        }
+    }
 
     #[test]
     fn a_name_is_the_text_that_the_wildcards_match() {
