@@ -142,6 +142,9 @@ impl Write {
         let mut write = Write { table: name_of(tbl_name.name.0), sql: printer.text(command), ..Write::default() };
         if let Update { sets, from, where_clause, .. } = command {
             write.add_assignments(sets, printer);
+            if let Some(from) = from {
+                write.add_source(&printer.text(from));
+            }
             where_clause.iter().filter(|_| from.is_none()).for_each(|condition| write.add_condition(condition));
         } else if let Insert { or_conflict, col_names, select, upsert, .. } = command {
             write.query = printer.text(select);
@@ -160,6 +163,21 @@ impl Write {
     fn add_assignments(&mut self, sets: &[Set<'_>], printer: Printer) {
         for Set { col_names, expr } in sets {
             self.assignments.extend(col_names.iter().map(|name| (name_of(name.0), printer.text(expr))));
+        }
+    }
+
+    /// Appends an UPDATE's FROM clause to each value that shares a name with it, because a subquery
+    /// there may compute the value.
+    fn add_source(&mut self, from: &str) {
+        let names = |sql: &str| -> Vec<String> {
+            let words = tokens(sql).into_iter().flatten().filter(|token| token.can_be_name());
+            words.filter(|word| !word.is_any(&["new", "old"])).map(|word| name_of(word.text)).collect()
+        };
+        let known = names(from);
+        for (_, value) in &mut self.assignments {
+            if names(value.as_str()).iter().any(|name| known.contains(name)) {
+                *value = format!("{value} FROM {from}");
+            }
         }
     }
 

@@ -71,6 +71,7 @@ mod tests {
             ("u", "UPDATE t SET n = n + 1, m = new.m + 1 WHERE id = new.id", "n"),
             ("t", "UPDATE t SET m = old.m + 1 WHERE id = new.id", "m"),
             ("u", "UPDATE t SET (n, m) = (SELECT count(*), sum(a) FROM u)", "n m"),
+            ("u", "UPDATE t SET n = c, m = new.m FROM (SELECT count(*) AS c FROM u WHERE a = new.a)", "n"),
             ("t", "UPDATE t SET n = (SELECT max(n) FROM t) WHERE rowid = new.rowid", ""),
             ("u", "INSERT INTO t VALUES (1, 1, 1) ON CONFLICT DO UPDATE SET n = n + 1, m = 1", "n"),
             ("u", "INSERT INTO t(n) SELECT sum(a) FROM u WHERE 1 ON CONFLICT DO UPDATE SET n = excluded.n", "n"),
