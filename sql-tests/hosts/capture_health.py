@@ -164,8 +164,11 @@ def an_outage_pauses_the_capture():
         with free_space_stays_above(24 * MB // 40):
             fails(write, "full", "min_free")
             read_log_until(service.process, "following is paused")
+        # A paused capture locks the WAL only during a retry. The checkpoint waits for that, because
+        # this disk's min_free holds only a few milliseconds of commits.
         for _ in range(100):
             rewrite(app)
+            assert value(app, "PRAGMA wal_checkpoint(RESTART)") == 0
         # The capture may have found space and caught up, so another commit arrives below min_free.
         fill_disk()
         os.truncate("other", max(os.path.getsize("other") - MB // 2, 0))
@@ -174,7 +177,8 @@ def an_outage_pauses_the_capture():
         eventually(has_state(db, "paused"))
         set_bucket_reachable(True)
         eventually(has_state(db, "following"))
-        assert free() >= 24 * MB // 20
+        # The commit that resumes may borrow from min_free, until the pruned files are released.
+        eventually(lambda: free() >= 24 * MB // 20)
         assert_equal_to_file()
 
 
