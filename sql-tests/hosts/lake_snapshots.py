@@ -266,20 +266,18 @@ def failed_step():
         shop.commit("DELETE FROM t WHERE id < 80"), shop.duck(WAIT)
 
 
-def development_build():
-    shop = Shop("lake.ducklake")
-    shop.duck("CALL maniac_detach('shop'); ALTER TABLE lake.shop._maniac_state DROP thin_after_s")
-    refused(shop.duck, ATTACH.format(""), "before Maniac 0.1.0")
-
-
-def inlined_rows():
-    """Another client has inlined rows and deletions."""
+def earlier_release():
+    """The lake has inlined rows and deletions, an open state row, and fewer metadata columns."""
     shop = Shop("lake.ducklake")
     shop.duck(f"CALL maniac_map('shop', 't', history_table := 'past'); CALL maniac_view('shop', 'facts', '{FACTS}')")
+    [(since,)], opened_at = shop.duck(NEWEST), max(shop.past)
     shop.commit("UPDATE t SET n = 0 WHERE id < 4"), shop.duck(WAIT), shop.duck.kill()
     old = shop.client()
-    old("""DELETE FROM __ducklake_metadata_lake.ducklake_metadata WHERE key = 'data_inlining_row_limit';
+    old(f"""DELETE FROM __ducklake_metadata_lake.ducklake_metadata WHERE key = 'data_inlining_row_limit';
         DETACH lake; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_INLINING_ROW_LIMIT 200); USE lake.shop;
+        ALTER TABLE _maniac_state DROP thin_after_s; ALTER TABLE _maniac_views DROP partition_by;
+        UPDATE _maniac_state SET version = {opened_at}, open_since = {since};
+        UPDATE _maniac_config SET config = config || e'\\n[maintenance]\\ndirect_writes = true';
         UPDATE past SET n = n WHERE id < 9; UPDATE t SET n = n WHERE id = 9; DELETE FROM log WHERE id = 1""")
     rows = old("FROM past ORDER BY ALL")
     old.kill()

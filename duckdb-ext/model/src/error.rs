@@ -40,6 +40,9 @@ pub enum Error {
     /// The store no longer retains a required version. A mirror then reloads its tables.
     #[error("{0}")]
     HistoryPruned(String),
+    /// The lake snapshots that recorded the mirror's version have expired.
+    #[error("{0}")]
+    Expired(String),
     /// A value does not fit its column, and `on_mismatch` says to stop.
     #[error(
         "column {column} of table {table} cannot hold the value {value} of the row {key}: it is not a {wanted}. Repair the \
@@ -107,7 +110,9 @@ impl Error {
     /// Describes the error for a log, which must not contain the values of rows.
     pub fn without_values(&self) -> String {
         match self {
-            Error::Fenced(_) | Error::Gone(_) | Error::NewerFormat(_) | Error::HistoryPruned(_) => self.to_string(),
+            Error::Fenced(_) | Error::Gone(_) | Error::NewerFormat(_) | Error::HistoryPruned(_) | Error::Expired(_) => {
+                self.to_string()
+            }
             Error::TypeMismatch { table, column, wanted, .. } => format!(
                 "a value in column {column} of table {table} is not a {wanted}: repair it, or change on_mismatch"
             ),
@@ -131,8 +136,8 @@ impl Error {
 
     /// Returns true if retrying is useless until the user intervenes.
     pub fn is_final(&self) -> bool {
-        use Error::{Fenced, Gone, NewerFormat};
-        matches!(self, Fenced(_) | Gone(_) | NewerFormat(_)) || self.is_value_error()
+        use Error::{Expired, Fenced, Gone, NewerFormat};
+        matches!(self, Fenced(_) | Gone(_) | Expired(_) | NewerFormat(_)) || self.is_value_error()
     }
 
     /// Returns the source table that this error stops, if the other tables can continue.
@@ -184,7 +189,7 @@ impl Error {
             | Error::HeldBack { .. } => Kind::Input,
             Error::Unreadable { .. } | Error::DuplicateKey { .. } => Kind::Corrupt,
             Error::Fenced(_) => Kind::Stale,
-            Error::Gone(_) | Error::HistoryPruned(_) => Kind::NotFound,
+            Error::Gone(_) | Error::HistoryPruned(_) | Error::Expired(_) => Kind::NotFound,
             Error::NewerFormat(_) => Kind::NewerFormat,
             Error::Database { class, cause, .. } => match (class, cause) {
                 (ErrorClass::Extension(kind), _) => *kind,

@@ -57,7 +57,7 @@ pub use capabilities::{Capabilities, Costs};
 pub use catalog_location::CatalogLocation;
 pub use connection::{Connection, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
-pub use ducklake::{AUTHOR, CatalogFiles, Pins, history, inlined_tables, own_snapshot_filter, snapshot_at_version};
+pub use ducklake::{AUTHOR, CatalogFiles, Pins, history, own_snapshot_filter, snapshot_at_version, upgrade};
 pub use forking::Fork;
 pub use key_filter::{KEY_FILTER, KeyFilter};
 pub use lake_files::{DEFINITION_TABLES, LakeFiles, MissingFiles};

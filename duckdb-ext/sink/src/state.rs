@@ -34,11 +34,13 @@ pub struct State {
     pub branch: String,
     /// The path or URL of the source.
     pub location: String,
-    /// The applied version.
+    /// The applied version, or a lower bound of it if `open_since` is set.
     pub version: Version,
     /// The commit time of `version` in Unix milliseconds. It distinguishes versions that have the
     /// same number in diverged histories.
     pub committed_ms: Option<i64>,
+    /// The lake snapshot after which labels may have newer versions; see [`crate::upgrade`].
+    pub open_since: Option<i64>,
     /// The maintenance settings.
     pub maintenance: MaintenanceSettings,
     /// The owner's token. Empty after a clean detach.
@@ -217,10 +219,11 @@ pub fn rebase(connection: &Connection, version: Version, selection: &Selection) 
 /// Returns [`Error::Gone`] if the table is missing, and an input error if it is otherwise
 /// unreadable or invalid.
 pub fn read(session: &Session, target: &Target) -> Result<State> {
+    // The table of an earlier release lacks `thin_after_s`.
     let rows = session.query(&sql!(
         "SELECT store, branch_id::VARCHAR, branch, source, version::VARCHAR, epoch_ms(committed)::VARCHAR, \
-         thin_after_s::VARCHAR, maintain_every_s::VARCHAR, keep_snapshots_s::VARCHAR, \
-         owner, selection, on_mismatch FROM {}",
+         open_since::VARCHAR, thin_after_s::VARCHAR, maintain_every_s::VARCHAR, keep_snapshots_s::VARCHAR, \
+         owner, selection, on_mismatch FROM (FROM {} UNION ALL BY NAME SELECT 0 AS thin_after_s WHERE false)",
         target.table(STATE_TABLE)
     ));
     let rows = rows.map_err(|error| unreadable(session, target, &error))?;
@@ -239,6 +242,7 @@ pub fn read(session: &Session, target: &Target) -> Result<State> {
         Some(location),
         Some(version),
         committed,
+        open_since,
         thin_after,
         every,
         keep,
@@ -257,10 +261,11 @@ pub fn read(session: &Session, target: &Target) -> Result<State> {
         location: location.clone(),
         version: Version(version.parse().map_err(|_| invalid())?),
         committed_ms: committed.as_ref().and_then(|time| time.parse().ok()),
+        open_since: open_since.as_ref().map(|since| since.parse()).transpose().map_err(|_| invalid())?,
         maintenance: MaintenanceSettings {
             every: seconds(every).ok_or_else(invalid)?,
             keep: seconds(keep).ok_or_else(invalid)?,
-            thin_after: seconds(thin_after).ok_or_else(invalid)?,
+            thin_after: seconds(thin_after).unwrap_or(MaintenanceSettings::default().thin_after),
         },
         owner: owner.clone().unwrap_or_default(),
         selection: Selection::from_text(selection).ok_or_else(invalid)?,
@@ -283,12 +288,6 @@ pub fn unreadable(session: &Session, target: &Target, error: &Error) -> Error {
             target.schema,
             target.display_name()
         )),
-        Ok(_) if error.database_cause() == Some(&DatabaseCause::MissingColumn("thin_after_s".into())) => {
-            let mirror = target.display_name();
-            Error::input(format!(
-                "{mirror} was written by a build before Maniac 0.1.0: drop the schema {mirror} to start over"
-            ))
-        }
         _ => Error::input(format!("the state of the mirror cannot be read: {error}")),
     }
 }
@@ -301,7 +300,7 @@ pub fn create(connection: &Connection, version: Version, options: &StoredOptions
     let Connection { session, target, owner, branch: identity, .. } = connection;
     session.run(&sql!(
         "CREATE TABLE {} (source VARCHAR, store VARCHAR, branch VARCHAR, branch_id BIGINT, version BIGINT, \
-         thin_after_s BIGINT, maintain_every_s BIGINT, keep_snapshots_s BIGINT, \
+         open_since BIGINT, thin_after_s BIGINT, maintain_every_s BIGINT, keep_snapshots_s BIGINT, \
          committed TIMESTAMP, owner VARCHAR, selection VARCHAR, on_mismatch VARCHAR)",
         target.table(STATE_TABLE)
     ))?;
@@ -311,7 +310,7 @@ pub fn create(connection: &Connection, version: Version, options: &StoredOptions
         target.table(COLUMNS_TABLE)
     ))?;
     session.run(&sql!(
-        "INSERT INTO {} VALUES ({}, {}, {}, {}, {version}, {}, {}, {}, {}, {}, {}, {})",
+        "INSERT INTO {} VALUES ({}, {}, {}, {}, {version}, NULL, {}, {}, {}, {}, {}, {}, {})",
         target.table(STATE_TABLE),
         literal(&identity.location),
         literal(&identity.store),
@@ -372,7 +371,7 @@ pub fn write_version(connection: &Connection, version: Version) -> Result<()> {
 /// Updates the state row, provided that this applier owns it and it meets `condition`.
 fn update_row(Connection { session, target, owner, .. }: &Connection, set: &Sql, condition: &Sql) -> Result<()> {
     let (table, owner) = (target.table(STATE_TABLE), literal(&owner.token()));
-    let update = sql!("UPDATE {table} SET {set} WHERE {condition} AND owner = {owner}");
+    let update = sql!("UPDATE {table} SET {set}, open_since = NULL WHERE {condition} AND owner = {owner}");
     if target.change(session, &update)? == 1 { Ok(()) } else { Err(fenced(target)) }
 }
 
@@ -401,15 +400,18 @@ pub fn fenced(target: &Target) -> Error {
 /// Returns an input error if the owner has changed since `read`. Also fails if DuckDB rejects a
 /// statement.
 pub fn claim(session: &Session, target: &Target, owner: &Owner, read: &State, options: &StoredOptions) -> Result<()> {
-    let table = target.table(STATE_TABLE);
+    let (table, mut thinning) = (target.table(STATE_TABLE), Sql::default());
+    if options.maintenance.thin_after != read.maintenance.thin_after {
+        session.run(&sql!("ALTER TABLE {table} ADD COLUMN IF NOT EXISTS thin_after_s BIGINT"))?;
+        thinning = sql!(", thin_after_s = {}", options.maintenance.thin_after.as_secs());
+    }
     let updated = session.run(&sql!(
-        "UPDATE {table} SET owner = {}, maintain_every_s = {}, keep_snapshots_s = {}, on_mismatch = {}, \
-         thin_after_s = {} WHERE owner = {}",
+        "UPDATE {table} SET owner = {}, maintain_every_s = {}, keep_snapshots_s = {}, on_mismatch = {}{thinning} \
+         WHERE owner = {}",
         literal(&owner.token()),
         options.maintenance.every.as_secs(),
         options.maintenance.keep.as_secs(),
         literal(&options.on_mismatch.to_string()),
-        options.maintenance.thin_after.as_secs(),
         literal(&read.owner),
     ))?;
     match updated {

@@ -41,6 +41,6 @@ fn maintenance_visits_the_tables_that_need_it() {
 }
 
 #[test]
-fn smoke_inlined_rows_are_converted_and_other_formats_refused() {
-    run_cases(PROGRAM, &["inlined_rows", "development_build", "unknown_format"]);
+fn smoke_older_lakes_are_converted_and_newer_ones_refused() {
+    run_cases(PROGRAM, &["earlier_release", "unknown_format"]);
 }

@@ -10,7 +10,7 @@ use maniac_model::schema::{Mapping, Mappings};
 use maniac_model::source::{Commit, Source};
 use maniac_sink::netting::net;
 use maniac_sink::state::StoredOptions;
-use maniac_sink::{Connection, Continuity, Drift, MaintenanceSettings, Sink, repeat_aborted, state};
+use maniac_sink::{Connection, Continuity, Drift, MaintenanceSettings, Sink, repeat_aborted, state, upgrade};
 use maniac_views::{MaterializedView, Refreshes};
 
 use crate::apply::context::Context;
@@ -274,16 +274,22 @@ impl Applier {
     }
 
     /// Reads the applied version from the sink, and the rest of the state if it may have changed.
-    /// Fails with `Fenced` after a takeover.
+    /// Fails with `Fenced` after a takeover, and with `Expired` if the version is unknown.
     pub(crate) fn reread_state(&mut self) -> Result<()> {
         self.connection().verify()?;
         self.sink.connection().locators.clear();
-        let connection @ Connection { session, target, owner, .. } = self.sink.connection();
+        let connection @ Connection { session, target, owner, branch, .. } = self.sink.connection();
         let stored = state::read(session, target)?;
         if stored.owner != owner.token() {
             return Err(state::fenced(target));
         }
-        let version = stored.version;
+        let version = upgrade::applied_version(session, target, branch, &stored)?.ok_or_else(|| {
+            Error::Expired(format!(
+                "the snapshots of the lake that recorded which version {} shows are gone: detach it and attach it again, \
+                 which reloads the tables",
+                target.display_name()
+            ))
+        })?;
         if version != self.state.version || self.in_doubt == InDoubt::Configuration {
             tracing::info!(version = version.0, "rereading the mirror's state");
             // If one of these reads fails, the next call must repeat them all.

@@ -33,6 +33,7 @@ struct StoredMapper {
     lineage: Lineage,
     histories_at: u64,
     resynced_ms: i64,
+    #[serde(default)]
     gaps: Vec<HistoryGap>,
 }
 

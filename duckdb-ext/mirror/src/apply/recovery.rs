@@ -88,7 +88,7 @@ impl Recovery {
 /// parts if splitting cannot help.
 pub fn split<'c>(commits: &'c [Commit], error: &Error, has_mismatch: impl Fn(&Commit) -> bool) -> Vec<&'c [Commit]> {
     let mut split: Vec<&[Commit]> = match error {
-        Error::Fenced(_) => Vec::new(),
+        Error::Fenced(_) | Error::Expired(_) => Vec::new(),
         _ if error.is_interrupt() => Vec::new(),
         _ if commits.iter().any(|commit| commit.schema.is_some()) => split_at_schema_changes(commits).collect(),
         Error::TypeMismatch { .. } => commits.split(has_mismatch).take(1).collect(),

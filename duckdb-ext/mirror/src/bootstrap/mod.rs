@@ -8,7 +8,6 @@
 
 pub mod attach;
 mod inherit;
-mod inlined;
 pub mod named_tables;
 pub mod overlay;
 pub mod predecessor;
@@ -16,3 +15,4 @@ pub mod reload;
 mod resume;
 mod salvage;
 pub mod summary;
+mod upgrade;

@@ -12,6 +12,7 @@ use maniac_model::source::Identity;
 use maniac_model::sql::{literal, sql};
 use maniac_sink::Target;
 use maniac_sink::state::{self, State};
+use maniac_sink::upgrade::applied_version;
 use maniac_views::ViewDefinitions;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,7 @@ pub struct Definition {
     pub views: ViewDefinitions,
     /// See `Mapper::resynced_ms`.
     pub resynced_ms: i64,
+    #[serde(default)]
     pub gaps: Vec<HistoryGap>,
 }
 
@@ -104,11 +106,8 @@ impl Predecessor {
             let target = Target::of_database_type(session, &kind, catalog, target.schema.clone())?;
             let state = state::read(session, &target)?;
             if (&state.store, state.branch_id) == (&of.store, of.branch_id) {
-                found.push(Predecessor {
-                    definition: Definition::read(session, &target, state.version)?,
-                    target,
-                    state,
-                });
+                let version = applied_version(session, &target, of, &state)?.unwrap_or(state.version);
+                found.push(Predecessor { definition: Definition::read(session, &target, version)?, target, state });
             }
         }
         Ok(found.into_iter().max_by_key(|found| found.definition.version))

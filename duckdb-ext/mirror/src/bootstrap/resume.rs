@@ -8,6 +8,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mappings, VIEWS_TABLE, renew};
 use maniac_model::source::SourceTable;
 use maniac_sink::state::{self, State};
+use maniac_sink::upgrade::{applied_time, applied_version, fence_tables};
 use maniac_sink::{Connection, Drift, MaintenanceChange, Owner, Target, indexes, is_alive, upsert};
 use maniac_views::Functions;
 
@@ -17,7 +18,7 @@ use crate::apply::loader::Progress;
 use crate::apply::{remap, repair};
 use crate::bootstrap::salvage::{self, Inspection};
 use crate::bootstrap::summary::count_rows;
-use crate::bootstrap::{inlined, reload};
+use crate::bootstrap::{reload, upgrade};
 use crate::load::expressions::form;
 use crate::load::rejects::Rejects;
 use crate::load::stats::LoadedTable;
@@ -33,8 +34,8 @@ pub fn resume(
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
     let Some(state) = &found.state else { return salvage::rebuild(applier, found, progress) };
-    let presence = check_source(applier, state, resync)?;
-    applier.context().state.version = state.version;
+    let (applied, presence) = check_source(applier, state, resync)?;
+    applier.context().state.version = applied;
     let options = applier.options_mut();
     options.maintenance = maintenance.of(state.maintenance);
     if options.selection.is_all() {
@@ -51,14 +52,23 @@ pub fn resume(
     }
     take_ownership(applier, state)?;
     let trusted = drop_untrusted_indexes(applier)?;
-    let inlined = if found.missing.is_empty() { inlined::replace_inlined_tables(applier)? } else { Default::default() };
+    let inlined = if found.missing.is_empty() { upgrade::replace_inlined_tables(applier)? } else { Default::default() };
     if resync {
         let common = if let Presence::Absent { common } = presence { Some(common) } else { None };
         return reload::start_over(applier, common, progress);
     }
     // In a lake, another process may have advanced the mirror until it was fenced.
     if applier.sink().target().has_lake {
-        applier.reread_state()?;
+        match applier.reread_state() {
+            Err(Error::Expired(_)) => return reload::start_over(applier, None, progress),
+            outcome => outcome?,
+        }
+    }
+    if state.open_since.is_some() {
+        applier.transaction(|cx| {
+            state::write_version(cx.sink.connection(), cx.state.version)?;
+            cx.set_commit_message("state row closed")
+        })?;
     }
     salvage::drop_derived_tables(applier, &found.missing)?;
     let cx = applier.context();
@@ -80,21 +90,27 @@ pub fn resume(
     if has_new_selection {
         applier.source().check_readable(version, table_filter(applier.options()))?;
     }
-    if has_new_selection || !applier.state().mapper.stopped().is_empty() {
+    // An older release has ignored the virtual tables that its selection names.
+    let selected = applier.context().selected_tables(version)?;
+    let lacks_table =
+        selected.iter().any(|table| table.is_virtual && applier.state().tables.position(&table.name).is_none());
+    if has_new_selection || lacks_table || !applier.state().mapper.stopped().is_empty() {
         applier.configure(applier.config().clone(), progress)?;
     }
     row_counts(applier)
 }
 
-/// Returns whether the source has the applied commit. Fails if it does not, unless `resync` is set.
-fn check_source(applier: &Applier, state: &State, resync: bool) -> Result<Presence> {
-    let Connection { target, branch, source, .. } = applier.connection();
-    let (applied, time_ms) = (state.version, state.committed_ms);
+/// Returns the applied version, and whether the source has that commit. Fails if it does not,
+/// unless `resync` is set.
+fn check_source(applier: &Applier, state: &State, resync: bool) -> Result<(Version, Presence)> {
+    let Connection { session, target, branch, source, .. } = applier.connection();
+    let applied = applied_version(session, target, branch, state)?.unwrap_or(state.version);
     let mut presence = Presence::Absent { common: Version(0) };
     if (&state.store, state.branch_id) == (&branch.store, branch.branch_id) {
         if applier.state().mapper.has_histories() && !source.is_cached(applied) {
             source.fetch_history()?;
         }
+        let time_ms = applied_time(session, target, branch, state)?;
         presence = match source.find_commit(applied, time_ms)? {
             // The entry had already been pruned when the tables were loaded.
             Presence::Unknown if time_ms.is_none() && source.time_of(applied).is_none() => Presence::Present,
@@ -102,7 +118,7 @@ fn check_source(applier: &Applier, state: &State, resync: bool) -> Result<Presen
         };
     }
     if resync || !matches!(presence, Presence::Absent { .. }) {
-        return Ok(presence);
+        return Ok((applied, presence));
     }
     Err(Error::input(format!(
         "{} {}. Attach it with resync := true, which recopies its tables and keeps its mappings, histories and \
@@ -140,6 +156,9 @@ fn claim(applier: &mut Applier, state: &State) -> Result<()> {
     applier.transaction(|cx| {
         let Connection { session, target, owner, .. } = cx.sink.connection();
         state::claim(session, target, owner, state, cx.options)?;
+        if state.open_since.is_some() {
+            session.with_writers_paused(|session| fence_tables(session, target))?;
+        }
         cx.sink.set_commit_message("attached", None)
     })
 }

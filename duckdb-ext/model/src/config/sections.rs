@@ -129,6 +129,9 @@ pub struct Maintenance {
     pub snapshot_retention: Option<ConfigValue<String>>,
     /// The age up to which all snapshots are kept.
     pub thin_after: Option<ConfigValue<String>>,
+    /// Ignored. The configurations that earlier releases have stored or printed contain it.
+    #[serde(skip_serializing)]
+    direct_writes: serde::de::IgnoredAny,
     /// Whether the mirror publishes its tables to Iceberg.
     pub iceberg: Option<ConfigValue<bool>>,
 }

@@ -13,7 +13,7 @@
 //!   snapshots           finds snapshots by their labels
 //!   metadata            has all direct writes to DuckLake's metadata tables
 //!   process_lock        admits one process to a catalog in SQLite
-//!   inlined             finds the rows that other clients have inlined
+//!   upgrade             reads what earlier releases have left in a lake
 //! ```
 
 mod cold;
@@ -21,7 +21,6 @@ mod compaction;
 mod connection;
 mod expiry;
 mod files;
-mod inlined;
 mod maintenance;
 pub mod metadata;
 mod pins;
@@ -30,9 +29,9 @@ mod settings;
 mod sink;
 mod snapshots;
 mod table_files;
+pub mod upgrade;
 
 pub use files::CatalogFiles;
-pub use inlined::inlined_tables;
 pub use metadata::AUTHOR;
 pub use pins::Pins;
 #[cfg(test)]

@@ -21,6 +21,7 @@ pub struct StoredView {
     /// The reason why the view has stopped.
     pub stopped: Option<String>,
     pub is_deferred: bool,
+    #[serde(default)]
     pub partition_by: Vec<String>,
     /// The version at which a refreshed view was computed.
     #[serde(skip)]
@@ -50,9 +51,10 @@ pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
     if !state::has_table(session, target, VIEWS_TABLE)? {
         return Ok(Vec::new());
     }
+    // The table of an earlier release lacks `partition_by`.
     let rows = session.query(&sql!(
         "SELECT view_name, query, kept_in, refresh_s::VARCHAR, stopped, is_deferred::VARCHAR, version::VARCHAR, steps, \
-         partition_by FROM {} ORDER BY place",
+         partition_by FROM (FROM {} UNION ALL BY NAME SELECT '' AS partition_by WHERE false) ORDER BY place",
         target.table(VIEWS_TABLE)
     ))?;
     let number = |text: Option<String>| text.and_then(|text| text.parse().ok());
@@ -79,7 +81,8 @@ pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
 pub fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<()> {
     let table = writer.connection().target.table(VIEWS_TABLE);
     let session = &writer.connection().session;
-    match writer.connection().has_table(VIEWS_TABLE) {
+    let columns = writer.target().columns(session, VIEWS_TABLE).unwrap_or_default();
+    match columns.iter().any(|(name, _)| name == "partition_by") {
         true => session.run(&sql!("DELETE FROM {table}"))?,
         false => session.run(&sql!("CREATE OR REPLACE TABLE {table} ({COLUMNS})"))?,
     };

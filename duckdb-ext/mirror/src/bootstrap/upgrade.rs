@@ -1,10 +1,10 @@
-//! Replaces the tables of a lake into which another client has inlined rows.
+//! Converts a mirror whose lake has inlined rows, as earlier releases wrote them.
 
 use std::collections::BTreeSet;
 
 use maniac_model::error::Result;
 use maniac_model::sql::sql;
-use maniac_sink::{Connection, inlined_tables};
+use maniac_sink::{Connection, upgrade};
 
 use crate::apply::applier::Applier;
 use crate::tiers::backup;
@@ -12,7 +12,7 @@ use crate::tiers::backup;
 /// Replaces each history, view and metadata table that has inlined rows with a copy in files.
 /// Returns the schema's other inlined tables. The caller reloads those that it mirrors.
 pub fn replace_inlined_tables(applier: &mut Applier) -> Result<BTreeSet<String>> {
-    let mut inlined = inlined_tables(applier.connection())?;
+    let mut inlined = upgrade::inlined_tables(applier.connection())?;
     if inlined.is_empty() {
         return Ok(inlined);
     }
