@@ -211,7 +211,8 @@ def max_size():
     assert one(db, "SELECT maniac_retain(NULL, '8 MB')") == "7 days, at most 8 MB"
     churn(db, 6)
     history, oldest = status(db)
-    assert 4_000_000 < history <= 8_000_000 and oldest > 100, (history, oldest)
+    # Compression may shrink the history after the pruning. Until then, 40 versions take over 4 MB.
+    assert history <= 8_000_000 and 100 < oldest <= one(db, "SELECT maniac_head()") - 40, (history, oldest)
     for at in [oldest, "early"]:
         assert one(connect(parameters=f"&at={at}"), "SELECT count(*) FROM noise") == 4
     shutil.copytree("shop.maniac", "copy.maniac")
