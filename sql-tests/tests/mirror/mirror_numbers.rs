@@ -239,7 +239,8 @@ impl Case {
     fn check_first_types(&mut self, index: usize) {
         self.check(index);
         for n in 0..self.columns.len() {
-            let held: Vec<Held> = self.held(n).into_values().collect();
+            // An empty text becomes NULL, and does not decide the type.
+            let held: Vec<Held> = self.held(n).into_values().filter(|held| !held.text.is_empty()).collect();
             let blobs = self.writer.run(&format!("SELECT count(*) FROM t WHERE typeof(c{n}) = 'blob'")).unwrap();
             if held.iter().any(Held::is_tie) {
                 continue;
@@ -296,6 +297,7 @@ fn is_shown(held: &Held, shown: &str, mirror: &str, rounds: bool) -> bool {
     let same = || Shown::read(&held.text) == Shown::read(shown);
     match (held.class.as_str(), mirror) {
         ("null", _) => shown == "NULL",
+        ("text", _) if held.text.is_empty() && mirror != "VARCHAR" => shown == "NULL",
         ("text", _) => mirror == "VARCHAR" && shown == held.text,
         (_, "BOOLEAN") => (shown, held.text.as_str()) == ("true", "1") || (shown, held.text.as_str()) == ("false", "0"),
         ("real", "DOUBLE" | "VARCHAR") => shown.parse().ok() == held.real,
