@@ -34,8 +34,8 @@ CLOCK_RATE = 8
 #: The peak of the last quarter may exceed that of the quarter before by this factor. A size that
 #: grows in proportion to the time has 1.33.
 MAX_GROWTH = 1.1
-#: The lake is saturated for this part of the run. DuckDB's memory levels off only after thousands
-#: of batches (findings/duckdb-eviction-queues-grow.sh), and Gitea alone causes too few.
+#: The mirrors are saturated for this part of the run. DuckDB's memory levels off only after thousands
+#: of batches (findings/duckdb-eviction-queues-grow.sh), and the applications alone cause too few.
 PEAK = 1 / 5
 S3 = f"http://127.0.0.1:{free_port()}"
 CONFIG = f"""
@@ -105,14 +105,18 @@ def tracker(request):
             yield
 
 
-def saturate_lake(deadline):
-    """Updates an issue and a comment in Gitea's file 20 times a second, until `deadline`."""
-    with contextlib.closing(sqlite3.connect("app.db", timeout=60)) as db:
+def saturate_mirrors(deadline):
+    """Updates both files until `deadline`. A query makes the lake write a batch without its usual delay."""
+    connect = lambda file: contextlib.closing(sqlite3.connect(file, timeout=60, isolation_level=None))
+    with connect("app.db") as gitea, connect("data.db") as pocketbase:
         while time.monotonic() < deadline:
-            with db:
-                for table in "issue", "comment":
-                    db.execute(f"UPDATE {table} SET updated_unix = updated_unix + 1 WHERE id = (SELECT max(id) FROM {table})")
-            time.sleep(0.05)
+            for table in "issue", "comment":
+                gitea.execute(f"UPDATE {table} SET updated_unix = updated_unix + 1 WHERE id = (SELECT max(id) FROM {table})")
+            with subprocess.Popen([MANIAC, "query", "app.db", "--mirror", "archive", "SELECT 1"], stdout=subprocess.DEVNULL) as query:
+                while query.poll() is None:
+                    pocketbase.execute("UPDATE posts SET likes = (likes + 1) % 1000 WHERE rowid = (SELECT max(rowid) FROM posts)")
+                    time.sleep(0.03)
+            assert query.returncode == 0
 
 
 def consume_events(posts):
@@ -212,7 +216,7 @@ def soak():
         with open("soak.csv", "w", buffering=1) as table:
             for step in range(int(MINUTES * 30)):
                 if step < PEAK * MINUTES * 30:
-                    saturate_lake(began + 2 * step)
+                    saturate_mirrors(began + 2 * step)
                 time.sleep(max(0, began + 2 * step - time.monotonic()))
                 set_clock(2 * step * (CLOCK_RATE - 1))
                 next(posting)
