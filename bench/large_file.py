@@ -71,7 +71,7 @@ def figures(db, local, backup, restore, log=None):
     if log:
         cost = measure(local, *log)
         result |= {"`maniac log`, s": cost.seconds, "`maniac log`, MB": cost.memory}
-    subprocess.run(["rm", "-r", local, "bucket", "restored.db"], check=True)
+    subprocess.run(["rm", "-rf", local, "bucket", "restored.db", "restored.db.maniac"], check=True)
     return result
 
 

@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 work=$PWD/target/bench out=bench/results build=release failed=
 [ "${1:-}" != --no-build ] || { out=$work/quick build= && shift; }
 [ "${MANIAC_BENCH_SCALE:-1}" = 1 ] || out=$work/quick
-[ $# -gt 0 ] || set -- pipeline analytics shapes commits speedtest1 follow large_file regions tpc_views routing merges migrations
+[ $# -gt 0 ] || set -- pipeline analytics shapes commits speedtest1 follow large_file regions tpc_views merges migrations
 mkdir -p "$out" "$work"
 make --no-print-directory setup-bench $build
 
