@@ -72,7 +72,7 @@ pub fn nodes(store: &Store) -> Result<Vec<MemberState>> {
     check_supported(store).map(|()| Vec::new())
 }
 
-pub fn create(_: &Store, _: &Config) -> Result<u64> {
+pub fn create(_: &Arc<Store>, _: &Config) -> Result<u64> {
     refuse("running a node")
 }
 
