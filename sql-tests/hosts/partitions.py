@@ -24,7 +24,10 @@ def spawn(function, *arguments):
 
 
 class Cluster:
-    """Each node is behind a proxy, which stalls the (client, server, direction) in `blocked`."""
+    """Each node is behind a proxy, which stalls the (client, server, direction) in `blocked`.
+
+    The direction "connections" makes the proxy close the new connections of that link.
+    """
 
     def __init__(self, stack, election_timeout):
         self.blocked, self.processes, self.keys, addresses = set(), {}, 0, {}
@@ -58,7 +61,7 @@ class Cluster:
             with contextlib.suppress(OSError):
                 sender = self.owner(client_port, proxy.getsockname()[1])
                 # The sender is unknown while it joins, and if it has closed the socket.
-                if sender is None and len(self.processes) == len(NODES):
+                if sender is None and len(self.processes) == len(NODES) or (sender, node, "connections") in self.blocked:
                     client.close()
                     continue
                 server = socket.create_connection(("127.0.0.1", port))
@@ -120,6 +123,11 @@ def follower_cannot_connect():
         nodes.refuses(2)
         nodes.only_healthy(1, 3)
         nodes.refuses(2, "node 1 is not responding at 127.0.0.1")
+        # A request can also fail with its connection, before it times out. The stalled connection
+        # fails within three of these attempts, and the proxy closes its successors.
+        nodes.blocked.add((2, 1, "connections"))
+        for _ in range(5):
+            nodes.refuses(2, "node 1 is not responding at 127.0.0.1")
         eventually(lambda: value(nodes.db[2], "SELECT max(k) FROM t") == nodes.keys)
 
 

@@ -8,6 +8,7 @@ use maniac_store::Lease;
 use tonic::Status;
 
 use super::commit_error::{NO_LEADER, NO_QUORUM};
+use super::peer::timed_out;
 use super::proposer::Proposer;
 use super::{KEEPALIVE_INTERVAL, PEER_TIMEOUT};
 use crate::health::MAX_WRITER_LAG;
@@ -57,11 +58,11 @@ impl Leasing {
             _ if health.is_lagging(term) => return Err(Status::unavailable(LAGGING)),
             (leader, address) => {
                 let peer = self.proposer.peers.at(leader, &address)?;
-                let request = self.proposer.while_leads(leader, peer.lease(branch, Some(*id), timeout));
+                let request = peer.lease(branch, Some(*id), timeout);
                 // If the leader seems to be down, do not wait longer than SQLite's busy handler allows.
                 let limit = if self.proposer.is_in_contact_with(leader) { Duration::MAX } else { busy_timeout };
-                let silent = |_| Status::unavailable(format!("node {leader} is not responding at {address}"));
-                tokio::time::timeout(limit, request).await.map_err(silent)??
+                let response = async { tokio::time::timeout(limit, request).await.map_err(timed_out)? };
+                self.proposer.while_leads(leader, &address, response).await?
             }
         };
         let Some(grant) = granted else { return Ok(None) };

@@ -1,6 +1,7 @@
 //! The gRPC client for a node.
 
 use std::collections::hash_map::{Entry, HashMap};
+use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,14 +63,25 @@ fn client(connection: &Connection) -> NodeClient<Channel> {
 
 /// Replaces the message of a transport error with its chain of causes.
 fn with_causes(status: Status) -> Status {
-    match std::error::Error::source(&status) {
-        Some(cause) => Status::new(status.code(), chain(cause)),
+    match status.source() {
+        Some(cause) => caused_by(Status::new(status.code(), chain(cause)), status),
         None => status,
     }
 }
 
-pub fn timed_out(_: Elapsed) -> Status {
-    Status::deadline_exceeded("the request timed out")
+fn caused_by(mut status: Status, cause: impl Error + Send + Sync + 'static) -> Status {
+    status.set_source(Arc::new(cause));
+    status
+}
+
+pub fn timed_out(elapsed: Elapsed) -> Status {
+    caused_by(Status::deadline_exceeded("the request timed out"), elapsed)
+}
+
+/// Returns true if the request timed out or its connection failed. A status that the other node has
+/// sent has no source, because gRPC carries only the code and the message.
+pub fn is_unanswered(status: &Status) -> bool {
+    status.source().is_some()
 }
 
 pub fn unavailable(error: impl std::fmt::Display) -> Status {

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use super::Raft;
 use super::commit_error::{CommitError, NO_LEADER, NO_QUORUM, REFUSED, not_a_member};
 use super::election_hold::{ElectionHold, LARGE_ENTRY};
-use super::peer::{Peers, unavailable};
+use super::peer::{Peers, is_unanswered, unavailable};
 use super::proto::{Empty, HeadResponse, MemberState};
 use super::reachability::Reachability;
 use crate::health::Health;
@@ -119,14 +119,17 @@ impl Proposer {
         // The writer continues only after the entry is replicated back to this node, so the leader
         // must not delay it.
         let durability = if durability == Durability::Off { Durability::Normal } else { durability };
-        self.while_leads(leader, self.peers.at(leader, &address)?.propose(entry, durability, on_acknowledged)).await
+        let peer = self.peers.at(leader, &address)?;
+        self.while_leads(leader, &address, peer.propose(entry, durability, on_acknowledged)).await
     }
 
     /// Awaits a leader's response, but fails as soon as another leader is elected. A frozen leader
-    /// would otherwise block the caller until the connection times out.
+    /// would otherwise block the caller until the connection times out. If no response arrives, the
+    /// error names the leader's `address`.
     pub async fn while_leads<T>(
         &self,
         leader: u64,
+        address: &str,
         response: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
         let mut metrics = self.raft.server_metrics();
@@ -135,6 +138,10 @@ impl Proposer {
             while stays(metrics.borrow_watched().current_leader) && metrics.changed().await.is_ok() {}
         };
         match select(pin!(response), pin!(deposed)).await {
+            Either::Left((Err(failed), _)) if is_unanswered(&failed) => {
+                let message = format!("node {leader} is not responding at {address}: {}", failed.message());
+                Err(Status::new(failed.code(), message))
+            }
             Either::Left((Err(failed), _)) if failed.code() == Code::Unavailable => {
                 Err(Status::unavailable(format!("node {leader}: {}", failed.message())))
             }
@@ -190,10 +197,10 @@ impl Proposer {
     pub async fn leader_head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
         self.check_member()?;
         let (leader, address) = self.leader().ok_or_else(|| Status::unavailable(NO_LEADER))?;
-        match leader == self.id {
-            true => self.head(confirmed).await,
-            false => self.while_leads(leader, self.peers.at(leader, &address)?.head(confirmed, REQUEST_TIMEOUT)).await,
+        if leader == self.id {
+            return self.head(confirmed).await;
         }
+        self.while_leads(leader, &address, self.peers.at(leader, &address)?.head(confirmed, REQUEST_TIMEOUT)).await
     }
 
     /// Returns the committed version if this node is the leader. Unless `confirmed`, it relies on
