@@ -114,6 +114,57 @@ def pool():
     assert count(connect("copy.maniac")) == 6
 
 
+def daemonize(work):
+    """Runs a function in a child that has reused all descriptors. Its files must stay its own."""
+
+    def run():
+        os.closerange(3, 1024)
+        names = [f"own{number}" for number in range(64)]
+        files = [os.open(name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) for name in names]
+        work()
+        if (worker := os.fork()) == 0:
+            for file in files:
+                os.write(file, b"worker,")
+            os._exit(0)
+        assert os.waitpid(worker, 0)[1] == 0
+        for file in files:
+            os.write(file, b"daemon")
+        assert {pathlib.Path(name).read_bytes() for name in names} == {b"worker,daemon"}
+
+    return in_child(run)
+
+
+def daemon_after_a_close():
+    create().close()
+    daemonize(insert)
+    assert count(connect()) == 1
+
+
+def daemon_with_a_connection():
+    db = create()
+    daemonize(lambda: (insert(), db.close()))
+    assert count(db) == 1
+
+
+def daemon_logs():
+    """The caller sets MANIAC_LOG to info."""
+    printed = daemonize(lambda: create().execute("SELECT maniac_checkpoint()").fetchall())
+    log = os.environ.get("MANIAC_LOG_FILE")
+    assert "checkpoint" in (pathlib.Path(log).read_text() if log else printed)
+
+
+def closed_standard_streams():
+    def print_beside_a_store():
+        os.closerange(0, 3)
+        db = create()
+        db.execute("INSERT INTO t(x) VALUES (1)")
+        for stream in range(3):
+            raises(OSError, "Bad file descriptor", os.write, stream, b"a message")
+
+    in_child(print_beside_a_store)
+    assert count(connect()) == 1
+
+
 def application():
     """Gunicorn's master calls this, and keeps the connection."""
     application.db = create()

@@ -6,15 +6,17 @@
 #![warn(missing_docs)]
 
 mod filter;
+mod output;
 mod subscriber;
 
-use std::fs::File;
 use std::io::Write;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use maniac_disk::os::duplicate_stderr;
 
 use crate::filter::Filter;
+use crate::output::Output;
 use crate::subscriber::LineSubscriber;
 
 /// Starts logging, by default only of errors. Only the first call has an effect.
@@ -37,13 +39,10 @@ fn install() -> Result<(), String> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     let directives = variable("MANIAC_LOG").unwrap_or_else(|| "error".into());
     let Some(filter) = Filter::parse(&directives.to_string_lossy())? else { return Ok(()) };
-    let output = match variable("MANIAC_LOG_FILE") {
-        Some(path) => File::options()
-            .append(true)
-            .create(true)
-            .open(&path)
-            .map_err(|error| format!("cannot open MANIAC_LOG_FILE {}: {error}", path.display()))?,
-        None => duplicate_stderr().map_err(|error| error.to_string())?,
-    };
+    let path = variable("MANIAC_LOG_FILE").map(PathBuf::from);
+    let output = Output::open(path.as_deref()).map_err(|error| match &path {
+        Some(path) => format!("cannot open MANIAC_LOG_FILE {}: {error}", path.display()),
+        None => error.to_string(),
+    })?;
     tracing::subscriber::set_global_default(LineSubscriber::new(filter, output)).map_err(|error| error.to_string())
 }

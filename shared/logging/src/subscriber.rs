@@ -6,8 +6,6 @@
 
 use std::cell::RefCell;
 use std::fmt::{Debug, Write as _};
-use std::fs::File;
-use std::io::Write;
 
 use jiff::Timestamp;
 use tracing::field::{Field, Visit};
@@ -16,6 +14,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
 use crate::filter::{Filter, OWN_TARGETS};
+use crate::output::Output;
 
 thread_local! {
     /// The formatted fields of this thread's open spans, from the outermost to the innermost.
@@ -28,11 +27,11 @@ thread_local! {
 /// therefore be a local variable, and must not be cloned.
 pub struct LineSubscriber {
     filter: Filter,
-    output: File,
+    output: Output,
 }
 
 impl LineSubscriber {
-    pub fn new(filter: Filter, output: File) -> LineSubscriber {
+    pub fn new(filter: Filter, output: Output) -> LineSubscriber {
         LineSubscriber { filter, output }
     }
 }
@@ -49,7 +48,7 @@ impl Subscriber for LineSubscriber {
 
     fn event(&self, event: &Event<'_>) {
         // A full disk must not fail the operation that is being logged.
-        let _ = (&self.output).write_all(format_line(event).as_bytes());
+        let _ = self.output.write(&format_line(event));
     }
 
     fn new_span(&self, span: &Attributes<'_>) -> Id {
@@ -101,7 +100,8 @@ mod tests {
     #[test]
     fn an_enabled_event_is_exactly_one_line() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let subscriber = LineSubscriber::new(Filter::parse("info").unwrap().unwrap(), file.reopen().unwrap());
+        let output = Output::open(Some(file.path())).unwrap();
+        let subscriber = LineSubscriber::new(Filter::parse("info").unwrap().unwrap(), output);
         tracing::subscriber::with_default(subscriber, || {
             drop(tracing::error_span!("closed", mirror = "other").entered());
             let _span = tracing::error_span!("mirror", mirror = %"shop").entered();

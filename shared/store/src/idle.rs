@@ -5,14 +5,15 @@
 //! uploads and background checkpoints.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use maniac_crypto::GivenKey;
-use maniac_disk::os::{Os, ProcessLocal};
+use maniac_disk::os::{Os, ProcessLocal, at_fork};
 use maniac_disk::threads;
 use maniac_disk::{Disk, Stat};
 use maniac_log::{HEADER, SuspendedLog};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::error::StoreError;
 use crate::manifests::catalog;
@@ -65,13 +66,21 @@ struct IdleStores {
     has_timer_thread: bool,
 }
 
-static IDLE: ProcessLocal<Mutex<IdleStores>> = ProcessLocal::with_cleanup(Mutex::default, close_inherited);
+static IDLE: ProcessLocal<Mutex<IdleStores>> = ProcessLocal::new(Mutex::default);
 
-/// Closes a forked child's copies of its parent's files, which would keep deleted segments on disk.
-fn close_inherited(parents: &Mutex<IdleStores>) {
-    if let Some(idle) = parents.try_lock() {
-        // Unlocking could try to wake a thread of the parent.
-        MutexGuard::leak(idle).stores.clear();
+/// Makes each later fork close the idle stores first, which needs no fsync.
+///
+/// In the child, their files would keep deleted segments on disk. The child cannot close them
+/// itself, because a daemon closes all descriptors, and reuses their numbers.
+fn close_before_forks() {
+    extern "C" fn close_all() {
+        let stores = std::mem::take(&mut IDLE.lock().stores);
+        drop(stores);
+    }
+    extern "C" fn nothing() {}
+    static IS_REGISTERED: AtomicBool = AtomicBool::new(false);
+    if !IS_REGISTERED.swap(true, Ordering::Relaxed) {
+        at_fork(close_all, nothing, nothing);
     }
 }
 
@@ -86,6 +95,7 @@ pub(crate) fn keep(directory: DirectoryId, state: &OpenState) {
     let suspended = suspend().inspect_err(|error| tracing::debug!(%error, "cannot keep a closed store idle"));
     let Ok(Some(store)) = suspended else { return };
     state.epochs.clear_past();
+    close_before_forks();
     let mut idle = IDLE.lock();
     if !idle.has_timer_thread && Os.spawn("maniac-idle", Box::new(threads::restarting(close_expired))).is_err() {
         return;

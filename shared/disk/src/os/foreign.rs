@@ -42,7 +42,8 @@ impl ForeignFile {
         parked.retain(has_name);
         let wanted = path.metadata()?;
         let is_wanted = |file: &ForkSafeFile| {
-            file.file().metadata().is_ok_and(|found| (found.dev(), found.ino()) == (wanted.dev(), wanted.ino()))
+            let found = file.file().and_then(File::metadata);
+            found.is_ok_and(|found| (found.dev(), found.ino()) == (wanted.dev(), wanted.ino()))
         };
         let index = parked.iter().position(is_wanted);
         if index.is_none()
@@ -71,7 +72,7 @@ impl ForeignFile {
         operation: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         match &self.0 {
-            Handle::Parkable(file) => operation(file.file()),
+            Handle::Parkable(file) => operation(file.file()?),
             Handle::Isolated(file) => file.with(operation),
             Handle::Unlocked(file) => operation(file),
         }
@@ -91,7 +92,7 @@ impl ForeignFile {
     /// Fails on an I/O error.
     pub fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         match &self.0 {
-            Handle::Parkable(file) => return fill(file.file(), buffer, offset),
+            Handle::Parkable(file) => return fill(file.file()?, buffer, offset),
             Handle::Unlocked(file) => return fill(file, buffer, offset),
             Handle::Isolated(_) => {}
         }
@@ -132,7 +133,7 @@ impl Drop for ForeignFile {
         // SAFETY: the field is not used again.
         let file = unsafe { ManuallyDrop::take(file) };
         unlock_all(file.fd());
-        if has_name(&file) {
+        if file.file().is_ok() && has_name(&file) {
             PARKED.lock().push(file);
         }
     }
@@ -157,5 +158,5 @@ fn fill(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
 }
 
 fn has_name(file: &ForkSafeFile) -> bool {
-    file.file().metadata().map_or(true, |metadata| metadata.nlink() > 0)
+    file.file().and_then(File::metadata).map_or(true, |metadata| metadata.nlink() > 0)
 }

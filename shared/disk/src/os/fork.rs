@@ -1,11 +1,12 @@
 //! Detects forks, and prevents a child from inheriting its parent's file locks.
 //!
 //! An open-file-description lock is shared with forked children, so a child could hold it after the
-//! parent has died. In the child, each lock file's descriptor is therefore replaced by a
-//! placeholder, which its owner can safely close later.
+//! parent has died. The child therefore closes each lock file's descriptor before `fork` returns.
+//! It never uses that number again, because a daemon soon gives it to a file of its own.
 
 use std::fs::File;
 use std::io;
+use std::mem::ManuallyDrop;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering::SeqCst};
 
@@ -14,10 +15,8 @@ static FORKS: AtomicU64 = AtomicU64::new(0);
 /// The numbers of forks that this process has begun and finished.
 static BEGUN: AtomicU64 = AtomicU64::new(0);
 static FINISHED: AtomicU64 = AtomicU64::new(0);
-/// The descriptors to replace in a child. Free entries hold `NONE`.
+/// The descriptors to close in a child. Free entries hold `NONE`.
 static FILES: boxcar::Vec<AtomicI32> = boxcar::Vec::new();
-/// The descriptor that replaces them.
-static PLACEHOLDER: AtomicI32 = AtomicI32::new(NONE);
 const NONE: RawFd = -1;
 
 extern "C" fn before() {
@@ -28,21 +27,16 @@ extern "C" fn in_parent() {
     FINISHED.fetch_add(1, SeqCst);
 }
 
-/// Runs in the child. It must be async-signal-safe, so it uses only atomics, `dup2` and `fcntl`.
+/// Runs in the child. It must be async-signal-safe, so it uses only atomics and `close`.
 extern "C" fn in_child() {
     FORKS.fetch_add(1, SeqCst);
     FINISHED.store(BEGUN.load(SeqCst), SeqCst);
-    let placeholder = PLACEHOLDER.load(SeqCst);
     for (_, file) in FILES.iter() {
-        let fd = file.load(SeqCst);
+        let fd = file.swap(NONE, SeqCst);
         if fd != NONE {
-            // SAFETY: both descriptors are open. The placeholder is never closed, and `fd` is
-            // removed from the list before it is closed.
-            while unsafe { libc::dup2(placeholder, fd) } == -1
-                && matches!(io::Error::last_os_error().raw_os_error(), Some(libc::EINTR | libc::EBUSY))
-            {}
-            // SAFETY: as above. The child has no other thread that could execute a program before.
-            unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
+            // SAFETY: a listed descriptor is open. Its `ForkSafeFile` neither uses nor closes it in
+            // this process.
+            unsafe { libc::close(fd) };
         }
     }
 }
@@ -68,16 +62,6 @@ pub(super) fn count_forks() {
     }
 }
 
-fn open_placeholder() -> io::Result<()> {
-    if PLACEHOLDER.load(SeqCst) == NONE {
-        let (pipe, _) = io::pipe()?;
-        if PLACEHOLDER.compare_exchange(NONE, pipe.as_raw_fd(), SeqCst, SeqCst).is_ok() {
-            std::mem::forget(pipe);
-        }
-    }
-    Ok(())
-}
-
 /// Returns a counter that differs between a parent and its child. It is cheaper than `getpid`.
 pub(super) fn forks() -> u64 {
     FORKS.load(SeqCst)
@@ -86,8 +70,10 @@ pub(super) fn forks() -> u64 {
 /// A file whose locks forked children do not inherit. Release the locks before dropping it: a child
 /// that is forked during the drop would keep them.
 pub(super) struct ForkSafeFile {
-    file: File,
+    file: ManuallyDrop<File>,
     index: usize,
+    /// The fork count of the process that has the descriptor.
+    forks: u64,
 }
 
 impl ForkSafeFile {
@@ -95,14 +81,13 @@ impl ForkSafeFile {
     /// is called again.
     pub fn open(open: impl Fn() -> io::Result<File>, discard: fn(ForkSafeFile)) -> io::Result<ForkSafeFile> {
         count_forks();
-        open_placeholder()?;
         loop {
-            let forks = BEGUN.load(SeqCst);
+            let begun = BEGUN.load(SeqCst);
             let file = open()?;
-            let own = ForkSafeFile { index: list(file.as_raw_fd()), file };
+            let own = ForkSafeFile { index: list(file.as_raw_fd()), file: ManuallyDrop::new(file), forks: forks() };
             // If another thread forked meanwhile, its child may have the unlisted descriptor, so
             // retry.
-            if BEGUN.load(SeqCst) == forks && FINISHED.load(SeqCst) == forks {
+            if BEGUN.load(SeqCst) == begun && FINISHED.load(SeqCst) == begun {
                 return Ok(own);
             }
             discard(own);
@@ -110,12 +95,14 @@ impl ForkSafeFile {
         }
     }
 
-    pub fn file(&self) -> &File {
-        &self.file
+    /// Returns the file. Fails in a forked child.
+    pub fn file(&self) -> io::Result<&File> {
+        if self.forks == forks() { Ok(&self.file) } else { Err(io::Error::from_raw_os_error(libc::EBADF)) }
     }
 
+    /// Returns the descriptor. In a forked child, it is one on which each system call fails.
     pub fn fd(&self) -> RawFd {
-        self.file.as_raw_fd()
+        self.file().map_or(NONE, File::as_raw_fd)
     }
 }
 
@@ -126,7 +113,11 @@ fn list(fd: RawFd) -> usize {
 
 impl Drop for ForkSafeFile {
     fn drop(&mut self) {
-        // Unlist the descriptor before it is closed, because its number may then be reused.
-        FILES[self.index].store(NONE, SeqCst);
+        if self.forks == forks() {
+            // Unlist the descriptor before it is closed, because its number may then be reused.
+            FILES[self.index].store(NONE, SeqCst);
+            // SAFETY: the field is not used again.
+            unsafe { ManuallyDrop::drop(&mut self.file) };
+        }
     }
 }

@@ -28,8 +28,8 @@ impl LocalListener {
     /// Returns `AddrInUse` if another socket has the name.
     pub fn bind(name: &str, timeout: Duration) -> io::Result<LocalListener> {
         let socket = ForkSafeFile::open(|| Ok(OwnedFd::from(nonblocking_socket()?).into()), drop)?;
-        let name = SocketName::bind(&SockRef::from(socket.file()), name)?;
-        SockRef::from(socket.file()).listen(libc::SOMAXCONN)?;
+        let name = SocketName::bind(&SockRef::from(socket.file()?), name)?;
+        SockRef::from(socket.file()?).listen(libc::SOMAXCONN)?;
         Ok(LocalListener { name, socket, timeout: timeout.try_into().map_err(io::Error::other)? })
     }
 
@@ -38,14 +38,14 @@ impl LocalListener {
     /// # Errors
     /// `WouldBlock` at the timeout, and `PermissionDenied` if the peer belongs to another user.
     pub fn accept(&self) -> io::Result<LocalStream> {
-        poll(&mut [PollFd::new(self.socket.file(), PollFlags::IN)], Some(&self.timeout))?;
-        into_stream(SockRef::from(self.socket.file()).accept()?.0)
+        poll(&mut [PollFd::new(self.socket.file()?, PollFlags::IN)], Some(&self.timeout))?;
+        into_stream(SockRef::from(self.socket.file()?).accept()?.0)
     }
 
     /// Refuses further connections. A waiting `accept` fails, or returns a closed connection.
     pub fn shut_down(&self) {
         // If this fails, `accept` returns at its timeout.
-        let _ = self.name.withdraw(&SockRef::from(self.socket.file()));
+        let _ = self.socket.file().and_then(|socket| self.name.withdraw(&SockRef::from(socket)));
     }
 }
 

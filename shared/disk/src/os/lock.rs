@@ -64,7 +64,7 @@ impl Locks for LockFile {
     }
 
     fn inode(&self) -> io::Result<u64> {
-        Ok(self.0.file().metadata()?.ino())
+        Ok(self.0.file()?.metadata()?.ino())
     }
 }
 

@@ -40,6 +40,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU32;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use self::process::avoid_standard_streams;
 use crate::{Access, Disk, File, Locks, Map, Open, Space, Stat, Words};
 
 pub use facilities::{ChangeQueue, end_with_parent, prefer_for_oom_kill, shorten_time_slice};
@@ -70,7 +71,8 @@ impl Disk for Os {
         let mut options = OpenOptions::new();
         options.read(true).write(how != Open::Read);
         match how {
-            Open::Read | Open::Write => return Ok(Box::new(options.open(path)?)),
+            Open::Read => return Ok(Box::new(options.open(path)?)),
+            Open::Write => return Ok(Box::new(avoid_standard_streams(options.open(path)?)?)),
             Open::Create => options.create(true).truncate(false),
             Open::CreateNew => options.create_new(true),
             Open::Replace => options.create(true).truncate(true),
@@ -87,11 +89,11 @@ impl Disk for Os {
             .tempfile_in(directory)?;
         inherit_owner(file.path())?;
         let (file, path) = file.keep().map_err(|error| error.error)?;
-        Ok((path, Box::new(file)))
+        Ok((path, Box::new(avoid_standard_streams(file)?)))
     }
 
     fn create_unnamed(&self, directory: &Path) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(tempfile::tempfile_in(directory)?))
+        Ok(Box::new(avoid_standard_streams(tempfile::tempfile_in(directory)?)?))
     }
 
     fn stat(&self, path: &Path) -> io::Result<Stat> {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 use super::permissions::{assign, parent_of};
+use super::process::avoid_standard_streams;
 use crate::Access;
 
 /// A private temporary file beside its final path. Dropping it removes the file.
@@ -21,7 +22,8 @@ impl NewFile {
     /// Fails if the directory of `path` is missing or read-only.
     pub fn begin(path: &Path) -> io::Result<NewFile> {
         let temporary = tempfile::Builder::new().prefix(".maniac-").suffix(".partial").tempfile_in(parent_of(path))?;
-        Ok(NewFile { temporary, path: path.to_owned() })
+        let (file, name) = temporary.into_parts();
+        Ok(NewFile { temporary: NamedTempFile::from_parts(avoid_standard_streams(file)?, name), path: path.to_owned() })
     }
 
     /// Returns the file, for writing.

@@ -42,7 +42,7 @@ pub fn read_user_file(path: &Path) -> io::Result<String> {
 pub fn lock_whole_file(path: &Path) -> io::Result<impl Send + use<>> {
     let open = || create(fs::File::options().create(true).truncate(false).write(true), path);
     let file = ForkSafeFile::open(open, drop)?;
-    file.file().lock()?;
+    file.file()?.lock()?;
     Ok(WholeFileLock(file))
 }
 
@@ -51,7 +51,7 @@ struct WholeFileLock(ForkSafeFile);
 impl Drop for WholeFileLock {
     fn drop(&mut self) {
         // If this fails, closing the file releases the lock.
-        let _ = self.0.file().unlock();
+        let _ = self.0.file().and_then(fs::File::unlock);
     }
 }
 

@@ -12,6 +12,7 @@ use std::path::Path;
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use rustix::process::{getegid, geteuid};
 
+use super::process::avoid_standard_streams;
 use crate::Access;
 
 const STICKY: u32 = 0o1000;
@@ -148,8 +149,8 @@ pub fn inherit_owner(path: &Path) -> io::Result<()> {
 
 /// Opens a file with options that may create it, and then acts as [`inherit_owner`] does.
 pub(super) fn create(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
-    let Some(owner) = foreign_owner(path) else { return options.open(path) };
-    let file = options.custom_flags(libc::O_NOFOLLOW).open(path)?;
+    let Some(owner) = foreign_owner(path) else { return options.open(path).and_then(avoid_standard_streams) };
+    let file = options.custom_flags(libc::O_NOFOLLOW).open(path).and_then(avoid_standard_streams)?;
     let metadata = file.metadata()?;
     if (metadata.uid(), metadata.len(), metadata.nlink()) == (0, 0, 1) {
         try_chown(&file, Some(owner.user), owner.group);

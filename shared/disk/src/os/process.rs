@@ -25,8 +25,16 @@ pub fn at_exit(hook: extern "C" fn()) {
     unsafe { libc::atexit(hook) };
 }
 
-/// Returns a new descriptor for standard error. Writing to it takes no lock, and cannot reach a
-/// database file if the host later closes descriptor 2 and that number is reused.
+/// Moves a writable file away from the descriptors 0 to 2, which are free if the host has closed
+/// its standard streams. Anything that it prints would otherwise overwrite the file. SQLite takes
+/// the same precaution ("How To Corrupt An SQLite Database File", section 1.1).
+pub(super) fn avoid_standard_streams(file: fs::File) -> std::io::Result<fs::File> {
+    // `try_clone` chooses a descriptor of at least 3.
+    if file.as_raw_fd() > libc::STDERR_FILENO { Ok(file) } else { file.try_clone() }
+}
+
+/// Returns a new descriptor for standard error. Writing to it takes no lock, and cannot reach
+/// another file if the host later closes descriptor 2 and that number is reused.
 ///
 /// # Errors
 /// Fails if standard error is closed, or if the process has no descriptors left.

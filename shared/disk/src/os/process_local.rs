@@ -18,7 +18,6 @@ use super::fork::{count_forks, forks};
 pub struct ProcessLocal<T> {
     current: AtomicPtr<Instance<T>>,
     init: fn() -> T,
-    clean_up: fn(&T),
     owns: PhantomData<T>,
 }
 
@@ -30,13 +29,7 @@ struct Instance<T> {
 impl<T> ProcessLocal<T> {
     /// Several threads may call `init` at once. All get the same one of the results.
     pub const fn new(init: fn() -> T) -> Self {
-        Self::with_cleanup(init, |_| ())
-    }
-
-    /// Like `new`. At its first use, a child also passes its parent's value to `clean_up`, which
-    /// must not wait for a lock.
-    pub const fn with_cleanup(init: fn() -> T, clean_up: fn(&T)) -> Self {
-        ProcessLocal { current: AtomicPtr::new(null_mut()), init, clean_up, owns: PhantomData }
+        ProcessLocal { current: AtomicPtr::new(null_mut()), init, owns: PhantomData }
     }
 }
 
@@ -56,8 +49,6 @@ impl<T: Send> Deref for ProcessLocal<T> {
             if self.current.compare_exchange(seen, new, AcqRel, Acquire).is_err() {
                 // SAFETY: the box was not published.
                 drop(unsafe { Box::from_raw(new) });
-            } else if let Some(parents) = instance {
-                (self.clean_up)(&parents.value);
             }
         }
     }
