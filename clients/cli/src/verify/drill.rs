@@ -87,7 +87,9 @@ impl<'a> Drill<'a> {
             Some(first) if first.is(Kind::Corrupt) => Err(Failure::new(FailureKind::Problem, messages.join("; "))),
             Some(first) => Err(Failure::new(first.kind, messages.join("; "))),
             None if self.rows.is_empty() => {
-                Err(Failure::new(Kind::NotFound, "there is no followed file, bucket or running mirror to compare"))
+                let message = "there is no followed file, bucket or running mirror to compare; \
+                               `maniac fsck` checks the store itself";
+                Err(Failure::new(Kind::NotFound, message))
             }
             None => Ok(()),
         }
