@@ -6,6 +6,7 @@ import re
 import shutil
 import signal
 import socket
+import sqlite3
 import ssl
 import subprocess
 
@@ -52,6 +53,18 @@ def example():
     cluster.kill("b"), write("a", 3), have(1, 2, 3, names="ac")
     cluster.start("b").compare_lake(ROWS)
     cluster.stop(["lake", *NAMES])
+
+
+def first_moment():
+    """An application opens a new member's store as soon as it exists."""
+    cluster = Cluster()
+    for _ in range(3):
+        cluster.start("c")
+        db = eventually(lambda: open_node("c"), interval=0, retried=sqlite3.Error)
+        db.execute("PRAGMA busy_timeout = 0")
+        fails(lambda: db.execute(CREATE))
+        assert problem("c") and value(db, "SELECT maniac_head()") == 0
+        db.close(), cluster.wipe("c")
 
 
 def lost_quorum():

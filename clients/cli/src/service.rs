@@ -100,17 +100,13 @@ impl Service {
         if let Some(parent) = database.path().parent().filter(|_| self.is_match) {
             fs::create_dir_all(parent).map_err(at_path(parent))?;
         }
+        let joins = |node: &JsonObject| node.contains_key("join") || node.contains_key("members");
         match &self.file {
             Some(file) if self.enables_wal => enable_wal(file).and_then(|()| context.create_for(file, database.path())),
             Some(file) => context.create_for(file, database.path()),
-            None if self.creates_cluster
-                || self
-                    .cluster
-                    .as_ref()
-                    .is_some_and(|node| node.contains_key("join") || node.contains_key("members")) =>
-            {
-                Ok(Session::new(database.create()?))
-            }
+            None if self.creates_cluster => Ok(Session::new(database.create()?)),
+            // An application may commit as soon as the store exists, which is before the node starts.
+            None if self.cluster.as_ref().is_some_and(joins) => Ok(Session::new(database.create_joining()?)),
             None => self.open_existing(context),
         }
     }

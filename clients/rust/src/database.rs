@@ -70,6 +70,13 @@ impl Database {
         self.connect(self.uri(None, None), OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE)
     }
 
+    /// Like `create`, but a new store waits for its cluster. It serves the command.
+    #[doc(hidden)]
+    pub fn create_joining(&self) -> Result<Branch> {
+        let uri = self.uri(None, None) + "&_maniac_joining=1";
+        self.connect(uri, OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE)
+    }
+
     /// Opens a branch for reading and writing.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use maniac_base::{StoreId, Version};
 use maniac_crypto::{DataKey, DataKeys, GivenKey, OpenEnvelope};
-use maniac_disk::Disk;
+use maniac_disk::{Disk, Open};
 
 use crate::error::LogError;
 use crate::head::is_of_this_boot;
@@ -13,6 +13,7 @@ use crate::key;
 use crate::lock::{LockFile, LockName};
 use crate::new_segment::NewSegment;
 use crate::recover::sync_directories;
+use crate::replica_state::joining_path;
 use crate::segment;
 
 /// Returns true if the store directory `path` contains a log.
@@ -31,11 +32,34 @@ pub fn needs_recovery(disk: &dyn Disk, path: &Path) -> bool {
 /// # Errors
 /// `KeyMissing` if the directory has a `KEY` file and no key is given; `Io` if writing fails.
 pub fn create_log(disk: &Arc<dyn Disk>, path: &Path, key: Option<&GivenKey>) -> Result<(), LogError> {
+    create_after(disk, path, key, || Ok(()))
+}
+
+/// Like [`create_log`], but a new log is a replica that waits for its cluster. Unlike a log that is
+/// marked later by `begin_join`, it never accepts a standalone commit.
+///
+/// # Errors
+/// Fails like [`create_log`].
+pub fn create_joining_log(disk: &Arc<dyn Disk>, path: &Path, key: Option<&GivenKey>) -> Result<(), LogError> {
+    create_after(disk, path, key, || {
+        let marker = joining_path(path);
+        disk.open(&marker, Open::Create).and_then(|file| file.sync_all()).map_err(LogError::io(&marker, "create"))?;
+        segment::sync_dir(&**disk, path)
+    })
+}
+
+/// Runs `prepare` only if the log is new, while no other process can create it.
+fn create_after(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    key: Option<&GivenKey>,
+    prepare: impl FnOnce() -> Result<(), LogError>,
+) -> Result<(), LogError> {
     if key.is_none() {
         // Fail if an interrupted attempt has begun to create an encrypted store here.
         key::open(&**disk, path, None)?;
     }
-    let data_key = |id| key.map(|key| key::create(&**disk, path, id, &key.key)).transpose();
+    let data_key = |id| prepare().and_then(|()| key.map(|key| key::create(&**disk, path, id, &key.key)).transpose());
     create_with(disk, path, &lock_recovery(&**disk, path)?, None, data_key)
 }
 

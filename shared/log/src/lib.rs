@@ -40,7 +40,7 @@ mod tail;
 pub use compress::{ClosedSegment, SegmentCompressor};
 pub use compressed::footer::Footer;
 pub use copy::{CLOCK_TOLERANCE_MS, EntryCopy};
-pub use create::{create_log, create_log_copy, log_exists, needs_recovery};
+pub use create::{create_joining_log, create_log, create_log_copy, log_exists, needs_recovery};
 pub use draft::{Draft, Prepared, StoredBytes};
 pub use entry::{BranchNote, Defect, EntryKind, EntryRef, Form, FrameRef, Header, Stored, TagNote, TransactionNote};
 pub use error::LogError;

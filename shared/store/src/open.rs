@@ -32,6 +32,8 @@ const MIN_PAGE_SIZE: u64 = 512;
 pub struct OpenOptions {
     /// Create the store if it does not exist.
     pub create: bool,
+    /// A store that is created waits for its cluster, and accepts no commit before it has joined.
+    pub is_joining: bool,
     /// The compression of a new store. It is ignored if the store has any entry.
     pub compression: Option<Compression>,
     /// The thresholds for automatic checkpoints.
@@ -237,7 +239,8 @@ fn create_log(
     if !options.create {
         return Err(not_a_store(path, "the directory is empty"));
     }
-    Ok(maniac_log::create_log(disk, path, key)?)
+    let create = if options.is_joining { maniac_log::create_joining_log } else { maniac_log::create_log };
+    Ok(create(disk, path, key)?)
 }
 
 pub(crate) fn key_choice(log: &Log) -> KeyChoice {

@@ -8,6 +8,11 @@ fn the_example_founds_a_cluster_replaces_a_wiped_node_and_feeds_a_lake() {
 }
 
 #[test]
+fn a_new_member_accepts_no_commit_from_its_first_moment() {
+    run_cases("cluster_services.py", &["first_moment"]);
+}
+
+#[test]
 fn wiped_nodes_without_a_quorum_wait_for_a_person() {
     run_cases("cluster_services.py", &["lost_quorum"]);
 }

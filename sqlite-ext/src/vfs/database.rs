@@ -111,8 +111,9 @@ impl Database {
                 }
             }
             None => {
-                let (create, compression) = (request.create, request.compression);
-                let options = OpenOptions { create, compression, stays_idle: true, ..maniac_remote::open_options() };
+                let Request { create, is_joining, compression, .. } = *request;
+                let options =
+                    OpenOptions { create, is_joining, compression, stays_idle: true, ..maniac_remote::open_options() };
                 Store::open_with(&request.path, options, &request.key)?
             }
         };

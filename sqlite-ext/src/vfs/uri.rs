@@ -24,6 +24,8 @@ pub struct Request {
     pub has_no_locks: bool,
     pub read_only: bool,
     pub create: bool,
+    /// True if a new store waits for its cluster. Only the command's services ask for that.
+    pub is_joining: bool,
     pub key: KeyChoice,
     /// The directory for the local replica, if the path is a URL.
     pub cache_dir: Option<String>,
@@ -104,6 +106,7 @@ impl Request {
             has_no_locks,
             read_only,
             create,
+            is_joining: parameter("_maniac_joining").is_some(),
             key,
             cache_dir: parameter("cache_dir"),
             maniac_read: parameter("maniac_read"),
