@@ -75,9 +75,9 @@ for number, query in enumerate(OFFERED + REFUSED):
 source.execute("COMMIT")
 
 
-def answer(cursor):
+def answer(columns, cursor):
     plain = lambda value: round(float(value), 9) + 0.0 if isinstance(value, numbers.Number) else value and str(value)
-    return [[column[0] for column in cursor.description], *sorted(([*map(plain, row)] for row in cursor.fetchall()), key=repr)]
+    return [[column[0] for column in columns], *sorted(([*map(plain, row)] for row in cursor.fetchall()), key=repr)]
 
 
 mirror = connect(":memory:")
@@ -87,7 +87,10 @@ for number, query in enumerate(OFFERED + REFUSED):
     if (reasons[f"v{number}"] is None) != (query in OFFERED):
         print(query, reasons[f"v{number}"])
     elif query in OFFERED:
-        both = answer(source.execute(f"SELECT * FROM v{number}")), answer(mirror.execute(f"FROM views.v{number}"))
+        # APSW has no description of a result without rows.
+        columns = source.execute(f"SELECT name FROM pragma_table_info('v{number}')").fetchall()
+        translated = mirror.execute(f"FROM views.v{number}")
+        both = answer(columns, source.execute(f"SELECT * FROM v{number}")), answer(translated.description, translated)
         if difference := next((pair for pair in itertools.zip_longest(*both) if pair[0] != pair[1]), None):
             print(query, difference)
 print("compared")
