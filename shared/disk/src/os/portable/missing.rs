@@ -1,6 +1,5 @@
 //! The facilities that have no portable equivalent. Their types have no values.
 
-use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
