@@ -195,3 +195,8 @@ pub fn object_key(kind: &str, name: &str) -> String {
     key.add("name", &Value::text(name));
     key.finish()
 }
+
+/// The index of our side in a pair.
+pub const OURS: usize = 0;
+/// The index of their side in a pair.
+pub const THEIRS: usize = 1;

@@ -9,14 +9,16 @@ use std::rc::Rc;
 use maniac_store::{MergeBases, Snapshot};
 
 use crate::conflict::{Conflict, Kind, Policy};
+use crate::conflict::{OURS, THEIRS};
+use crate::constraints::Constraints;
 use crate::error::Result;
-use crate::identity::alignment::{Aligner, Alignment, OURS, THEIRS};
+use crate::identity::alignment::{Aligner, Alignment};
 use crate::identity::ids::{NewIds, tables_with_ids};
 use crate::identity::ledger::Ledger;
 use crate::identity::relocation::relocated;
 use crate::identity::trace::Node;
 use crate::identity::{pruned, reuse};
-use crate::planner::{Constraints, MergePlan, Renumbered};
+use crate::planner::{MergePlan, Renumbered};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::virtual_base::Base;

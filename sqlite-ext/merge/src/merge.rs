@@ -13,15 +13,15 @@ use rusqlite::config::DbConfig;
 
 use crate::apply::guard::SettingsGuard;
 use crate::check::Check;
+use crate::clones::review::keep_for_review;
+use crate::conflict::OURS;
 use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
 use crate::fast_forward::fast_forward;
-use crate::identity::alignment::OURS;
 use crate::identity::trace::Node;
 use crate::matching::Identities;
 use crate::options::Options;
 use crate::outcome::{Applied, Merged};
-use crate::review::keep_for_review;
 use crate::schema_cache::schema_of;
 use crate::sides::{Incoming, Sides};
 use crate::virtual_base::Base;

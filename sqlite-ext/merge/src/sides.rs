@@ -9,22 +9,24 @@ use maniac_sqlite_format::Table;
 use maniac_store::{MergeBases, Snapshot};
 use rusqlite::Connection;
 
-use crate::apply::constraints;
 use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Policy};
+use crate::conflict::{OURS, THEIRS};
+use crate::constraints;
+use crate::constraints::Constraints;
 use crate::error::Result;
-use crate::identity::alignment::{OURS, THEIRS};
 use crate::identity::relocation::relocated;
 use crate::identity::trace::Node;
 use crate::matching::{Identities, Matching};
 use crate::options::{Options, Renumbers};
 use crate::outcome::Merged;
-use crate::planner::{Constraints, MergeOptions, MergePlan, merge_plan, undeclared_index, undeclared_indexes};
+use crate::planner::{MergeOptions, MergePlan, merge_plan};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::undo::reused_ids::ReusedIds;
 use crate::upgrade::{UpgradeOptions, UpgradeOutcome};
 use crate::virtual_base::{self, Base};
+use crate::virtual_tables::content::{undeclared_index, undeclared_indexes};
 
 /// The changes that a merge brings into the branch.
 #[derive(Clone, Copy)]

@@ -6,7 +6,8 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use maniac_changeset::{Change, Item, Op, Reader, TableHeader, Target};
+use maniac_base::Value;
+use maniac_changeset::{Change, Item, Op, Reader, Record, TableHeader, Target};
 use maniac_store::{SpillFile, Store, StoreError};
 
 use crate::error::Result;
@@ -210,4 +211,9 @@ pub fn each<'c>(changeset: &'c [u8], mut call: impl FnMut(TableHeader<'c>, Chang
         }
     }
     Ok(())
+}
+
+/// Returns the defined values of a record, with their column indexes.
+pub fn defined<'c>(record: Record<'c>) -> impl Iterator<Item = (usize, Value<'c>)> {
+    record.values().enumerate().filter_map(|(n, value)| Some((n, value?)))
 }

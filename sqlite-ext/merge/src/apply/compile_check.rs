@@ -21,7 +21,8 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, Result};
 
 use super::guard::Settings;
-use crate::planner::{ObjectKey, SchemaObject, content_query, in_main};
+use crate::planner::{ObjectKey, SchemaObject, in_main};
+use crate::virtual_tables::content::content_query;
 
 /// The errors that SQLite reports when it compiles an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

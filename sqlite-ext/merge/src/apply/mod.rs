@@ -3,7 +3,6 @@
 pub mod changeset;
 pub mod combine;
 mod compile_check;
-pub mod constraints;
 pub mod engine;
 pub mod foreign_keys;
 pub mod guard;

@@ -19,7 +19,7 @@ use crate::conflict::{Conflict, Kind, Policy};
 use crate::error::Result;
 use crate::outcome::Applied;
 use crate::planner::{MergePlan, Statement};
-use crate::search;
+use crate::virtual_tables::search;
 
 /// Executes the plan. If the new definition of a table rejects our rows, stops and returns that
 /// table, so that the caller can roll back and plan again.

@@ -4,8 +4,8 @@ use maniac_changeset::{Change, Record, TableHeader, Target};
 use maniac_history::sql_literal;
 use maniac_sqlite_format::quote_identifier;
 
-use super::table::defined;
 use crate::planner::PreferredRowid;
+use crate::spool::defined;
 
 /// The meaning of a change's new record.
 #[derive(Clone, Copy, PartialEq)]

@@ -11,6 +11,7 @@ use rusqlite::{Connection, Statement};
 
 use crate::error::{MergeError, Result};
 use crate::planner::PreferredRowid;
+use crate::spool::defined;
 
 /// A cache of prepared statements, keyed by their SQL.
 pub struct Statements<'c> {
@@ -60,11 +61,6 @@ impl<'c> Statements<'c> {
         }
         Ok(Some(record))
     }
-}
-
-/// Returns the defined values of a record, with their column indexes.
-pub fn defined<'c>(record: Record<'c>) -> impl Iterator<Item = (usize, Value<'c>)> {
-    record.values().enumerate().filter_map(|(n, value)| Some((n, value?)))
 }
 
 fn is_virtual(db: &Connection, schema: &str, table: &str) -> Result<bool> {

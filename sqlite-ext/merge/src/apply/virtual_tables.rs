@@ -9,7 +9,10 @@ use rusqlite::Connection;
 
 use crate::conflict::Conflict;
 use crate::error::Result;
-use crate::planner::{self, Index, IndexStep, MergePlan, ShadowChanges, Translated};
+use crate::planner::MergePlan;
+use crate::virtual_tables::index_step::{Index, IndexStep};
+use crate::virtual_tables::translate;
+use crate::virtual_tables::translate::{ShadowChanges, Translated};
 
 /// Returns a conflict for each virtual table whose module this connection lacks.
 pub fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
@@ -83,7 +86,7 @@ pub fn translate(db: &Connection, schema: &str, changeset: &[u8]) -> Result<Tran
     let rows = schema_rows(db, schema)?;
     // A schema that cannot be parsed is treated as having no virtual tables.
     let schema = Schema::from_rows(rows, Encoding::Utf8).unwrap_or_default();
-    planner::translate(&schema, changeset)
+    translate::translate(&schema, changeset)
 }
 
 fn schema_rows(db: &Connection, schema: &str) -> rusqlite::Result<Vec<SchemaRow>> {

@@ -18,15 +18,11 @@ use super::ids::{NewIds, RowsById, changed_ids, tables_with_ids};
 use super::ledger::{self, Ledger, RecordKey, keep_event, merge_event};
 use super::pruned::doubtful_ids;
 use super::trace::{Ids, Node, Tracer, is_origin};
+use crate::conflict::{OURS, THEIRS};
 use crate::error::{MergeError, Result};
 use crate::planner::{Renumbered, changes};
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
-
-/// The index of our side in a pair.
-pub const OURS: usize = 0;
-/// The index of their side in a pair.
-pub const THEIRS: usize = 1;
 
 /// The rows that move before a merge compares its three versions.
 #[derive(Default)]

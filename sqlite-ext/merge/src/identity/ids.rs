@@ -67,11 +67,6 @@ pub fn tables_with_ids(schema: &Schema) -> impl Iterator<Item = &Arc<Table>> {
     schema.tables.iter().filter(|table| table.kind == TableKind::Ordinary && table.rowid_alias.is_some())
 }
 
-/// Returns true if the table has a unique index, which an INTEGER PRIMARY KEY is not.
-pub fn has_unique_key(schema: &Schema, table: &str) -> bool {
-    schema.rows.iter().any(|row| row.table_name.eq_ignore_ascii_case(table) && row.is_unique_index())
-}
-
 /// Returns the ids of a table's rows that have a change of this kind.
 pub fn changed_ids(changes: &Spool, table: &str, op: Op) -> Result<Vec<i64>> {
     let mut ids = Vec::new();

@@ -7,12 +7,13 @@ use rusqlite::Connection;
 
 use super::ids::NewIds;
 use crate::apply::guard::SettingsGuard;
-use crate::apply::{constraints, virtual_tables};
+use crate::apply::virtual_tables;
 use crate::conflict::Policy;
+use crate::constraints;
 use crate::error::{MergeError, Result};
 use crate::planner::plan_relocation;
 use crate::rules::Rules;
-use crate::search;
+use crate::virtual_tables::search;
 
 /// Rows pass through ids from here on, so that they can exchange theirs. A REAL holds them exactly.
 const TEMPORARY_IDS: i64 = (1 << 52) + (1 << 51);

@@ -8,8 +8,9 @@ use maniac_base::{BranchId, Version, checksum};
 use maniac_changeset::Op;
 use maniac_store::{Entry, Parents, Snapshot, StoreError};
 
-use super::ids::{NewIds, RowsById, has_unique_key};
+use super::ids::{NewIds, RowsById};
 use super::ledger::{KEEP, Ledger, PUSH, merge_event};
+use crate::constraints::has_unique_key;
 use crate::error::Result;
 use crate::planner::integer_key;
 use crate::schema_cache::schema_of;

@@ -7,76 +7,56 @@
 //! ```
 //! A merge and an undo call the same `stages`, and add their own steps between them:
 //!
-//! | stage | result | modules |
-//! |---|---|---|
-//! | 1. Diff | both sides' changes | `diff`; for an undo `scope`, `later_writes`, `overlap` |
-//! | 2. Match | pairs of tables and columns | `descent`, `renames`, `lineages` |
-//! | 3. Schema | each table's definition | `tables`, `columns`, `schema`, `migrations` |
-//! | 4. Rows | a `MergePlan` | `renumbering`, `moves`, `rows`, `values`, `virtual_tables` |
-//! | 5. Check | the plan, applied in a savepoint | `crate::check` |
+//! | stage | result |
+//! |---|---|
+//! | 1. `diff` | both sides' changes |
+//! | 2. `matching` | pairs of tables and columns |
+//! | 3. `schema` | each table's definition |
+//! | 4. `rows` | a `MergePlan` |
+//! | 5. `crate::check` | the plan, applied in a savepoint |
+//!
+//! The steps that only an undo has are in `undo`.
 
 mod bases;
-mod columns;
-mod descent;
 mod diff;
-mod equal_constraints;
 mod key;
-mod later_writes;
-mod lineages;
-mod migrations;
-mod moves;
+mod matching;
 mod options;
-mod overlap;
 mod plan;
 mod relocation;
-mod renames;
-mod renumbering;
-mod required_columns;
-mod reused_keys;
 mod rowids;
 mod rows;
-mod ruled_tables;
-mod scan;
 mod schema;
-mod scope;
-mod settings;
-mod shape;
-mod shared_updates;
 mod stages;
-mod tables;
-mod values;
-mod virtual_tables;
-mod written_columns;
+mod undo;
 
 use maniac_store::{MergeBases, Snapshot};
 
-pub use self::descent::{descent, snapshot_at};
-use self::diff::Diff;
+pub use self::diff::scan::{changes, count_rows};
+use self::diff::{Diff, Schemas, scan};
 pub use self::key::integer_key;
-use self::later_writes::LaterWrites;
-use self::lineages::{Lineage, Schemas};
+pub use self::matching::descent::{descent, snapshot_at};
+use self::matching::lineages::Lineage;
+pub use self::matching::renames::Rename;
 pub use self::options::MergeOptions;
-use self::overlap::Overlap;
 use self::plan::Omitted;
-pub use self::plan::{Index, IndexStep, KeyCollision, MergePlan, ObjectKey, Renumbered, SchemaObject, Statement};
+pub use self::plan::{KeyCollision, MergePlan, ObjectKey, Renumbered, SchemaObject, Statement};
 pub use self::relocation::plan_relocation;
-pub use self::renames::Rename;
-pub use self::renumbering::{Constraints, Reference, id_column, new_id};
 pub use self::rowids::{PreferredRowid, Rowids, rowid_name};
-use self::ruled_tables::LocalTables;
-pub use self::scan::{changes, count_rows};
-pub use self::schema::in_main;
-pub use self::scope::Scope;
+pub use self::rows::renumbering::new_id;
+use self::rows::ruled_tables::{self, LocalTables};
+pub use self::rows::values::winner;
+use self::rows::{renumbering, shared_updates};
+pub use self::schema::statements::in_main;
 use self::stages::{Decided, Matched};
-pub use self::values::winner;
-pub use self::virtual_tables::{
-    ShadowChanges, Translated, content_query, feeds, translate, undeclared_index, undeclared_indexes,
-    unmaintained_indexes, unmergeable_tables,
-};
+use self::undo::later_writes::LaterWrites;
+use self::undo::overlap::{self, Overlap};
+use self::undo::scope;
+pub use self::undo::scope::Scope;
 use crate::conflict::Policy;
+use crate::constraints::has_unique_key;
 use crate::counters::Counters;
 use crate::error::MergeError;
-use crate::identity::ids::has_unique_key;
 use crate::schema_cache::schema_of;
 
 /// Plans how to apply to `ours` the changes that `theirs` has made since their merge bases.

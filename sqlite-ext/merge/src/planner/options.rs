@@ -2,10 +2,10 @@
 
 use std::collections::HashSet;
 
-use super::renames::Rename;
-use super::renumbering::Constraints;
-use super::scope::Scope;
+use super::matching::renames::Rename;
+use super::undo::scope::Scope;
 use crate::conflict::Policy;
+use crate::constraints::Constraints;
 use crate::rules::Rules;
 
 /// The choices that a merge is planned with.

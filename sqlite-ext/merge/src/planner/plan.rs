@@ -9,8 +9,9 @@ use super::rowids::Rowids;
 use crate::conflict::Conflict;
 use crate::counters::Counters;
 use crate::rules::Rules;
-use crate::search::index::SearchIndex;
 use crate::spool::Spool;
+use crate::virtual_tables::index_step::{Index, IndexStep};
+use crate::virtual_tables::search::index::SearchIndex;
 
 /// The steps and the conflicts of a merge. "Ours" is the branch that is merged into, and "theirs"
 /// is the source branch.
@@ -210,30 +211,6 @@ impl MergePlan {
     pub fn changes_schema(&self) -> bool {
         !self.statements.is_empty() || !self.objects.is_empty()
     }
-}
-
-/// A step to run for a virtual table after all rows are in place.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Index {
-    /// The name of the virtual table.
-    pub table: String,
-    /// The action to take.
-    pub step: IndexStep,
-}
-
-/// The action that a virtual table needs after a merge or a changeset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IndexStep {
-    /// Rows are written through the virtual table, so its module must be loaded.
-    Write,
-    /// Settings of FTS5 have changed in its shadow table `_config`.
-    Configure,
-    /// The index is rebuilt from its external content table.
-    Rebuild,
-    /// Like `Rebuild`, if the merge has resolved a conflict.
-    RebuildAfterConflicts,
-    /// The shadow tables were written directly, so the module's cache is stale.
-    Reread,
 }
 
 /// The changes that an undo leaves out. All names are in lower case.

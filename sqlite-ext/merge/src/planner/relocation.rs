@@ -5,15 +5,19 @@ use std::collections::{HashMap, HashSet};
 use maniac_diff::match_tables;
 use maniac_store::Snapshot;
 
-use super::lineages::{Schemas, lineages};
-use super::plan::{Index, IndexStep, MergePlan, Renumbered};
-use super::renumbering::{Constraints, id_column};
-use super::tables::Decision;
-use super::virtual_tables::{Content, SearchInputs, feeds, virtual_tables};
+use super::diff::Schemas;
+use super::matching::lineages::lineages;
+use super::plan::{MergePlan, Renumbered};
+use super::rows::searches::SearchInputs;
+use super::schema::tables::Decision;
+use crate::constraints::{Constraints, id_column};
 use crate::error::Result;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
+use crate::virtual_tables::content::{Content, virtual_tables};
+use crate::virtual_tables::index_step::{Index, IndexStep};
+use crate::virtual_tables::triggers::feeds;
 
 /// For each table with moved rows, the tables and columns that hold its ids.
 pub type IdColumns = HashMap<String, Vec<(String, String)>>;

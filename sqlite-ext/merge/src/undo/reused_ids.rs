@@ -11,16 +11,18 @@ use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
 use rusqlite::Connection;
 
-use crate::apply::constraints;
+use crate::column_names::likely_references;
 use crate::conflict::{Conflict, Kind, object_key};
+use crate::constraints;
+use crate::constraints::{Constraints, id_column};
 use crate::error::Result;
 use crate::identity::ids::{NewIds, RowsById};
 use crate::identity::relocation::relocated;
 use crate::options::{Options, Renumbers};
-use crate::planner::{Constraints, MergePlan, id_column, undeclared_index, undeclared_indexes};
+use crate::planner::MergePlan;
 use crate::rules::Rule;
 use crate::schema_cache::schema_of;
-use crate::sync_check::references::likely_references;
+use crate::virtual_tables::content::{undeclared_index, undeclared_indexes};
 
 #[derive(Default)]
 pub struct ReusedIds {

@@ -18,10 +18,11 @@ use crate::check::{misplaced, planned};
 use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
 use crate::outcome::Merged;
-use crate::planner::{IndexStep, MergePlan, in_main};
+use crate::planner::{MergePlan, in_main};
 use crate::schema_cache::schema_of;
 use crate::sides::Sides;
 use crate::spool::{Spool, each};
+use crate::virtual_tables::index_step::IndexStep;
 
 const CHECK_TABLE: &str = "CREATE TEMP TABLE maniac_check(
     changed_rows CONSTRAINT \"a row has changed since this script was made\" CHECK (changed_rows = 1),

@@ -13,8 +13,8 @@ use super::comparison::{Comparison, Upgrades, Versions};
 use super::edits::{Edit, Edits};
 use super::row::{Cell, Row};
 use crate::conflict::{Conflict, Kind};
+use crate::conflict::{OURS, THEIRS};
 use crate::error::Result;
-use crate::identity::alignment::{OURS, THEIRS};
 use crate::planner::{count_rows, winner};
 use crate::rules::Rule;
 

@@ -15,14 +15,14 @@ use super::attribution::{Attribution, UNATTRIBUTED};
 use super::comparison::{Comparison, Upgrades};
 use super::edits::{Side, targets};
 use super::row::Layout;
-use super::schema_version::is_optional;
 use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Policy};
+use crate::conflict::{OURS, THEIRS};
 use crate::error::{MergeError, Result};
-use crate::identity::alignment::{OURS, THEIRS};
-use crate::planner::feeds;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
+use crate::schema_version::is_optional;
+use crate::virtual_tables::triggers::feeds;
 
 /// Returns the upgraded base, and the conflicts about the rows that it may have wrong.
 pub fn upgraded_base(

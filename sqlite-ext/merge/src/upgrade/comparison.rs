@@ -10,9 +10,9 @@ use rusqlite::Connection;
 
 use super::edits::{Edit, Edits, Side};
 use super::row::{Cell, Layout, Row};
+use crate::conflict::{OURS, THEIRS};
 use crate::counters::Counters;
 use crate::error::Result;
-use crate::identity::alignment::{OURS, THEIRS};
 use crate::planner::changes;
 use crate::rules::{Rule, Rules};
 use crate::spool::Spool;

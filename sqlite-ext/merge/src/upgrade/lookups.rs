@@ -18,11 +18,12 @@ use maniac_sqlite_host::{encoded, row_values};
 
 use super::edits::Side;
 use super::row::Cell;
-use crate::apply::constraints;
 use crate::conflict::{Conflict, Policy};
+use crate::constraints;
+use crate::constraints::{Constraints, id_column};
 use crate::error::Result;
 use crate::identity::ids::{NewIds, RowsById, changed_ids, tables_with_ids};
-use crate::planner::{Constraints, changes, id_column};
+use crate::planner::changes;
 use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
 

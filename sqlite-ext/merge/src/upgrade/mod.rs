@@ -17,14 +17,12 @@ mod comparison;
 mod edits;
 mod lookups;
 mod row;
-pub mod schema_version;
 mod timeline;
 
 use maniac_base::Version;
 use maniac_store::Snapshot;
 
 use self::edits::Side;
-use self::schema_version::SchemaVersion;
 use self::timeline::{Phase, Timeline};
 use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
@@ -33,6 +31,7 @@ use crate::identity::relocation::relocated;
 use crate::planner::{Rename, changes, count_rows};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
+use crate::schema_version::SchemaVersion;
 
 /// The choices of the merge.
 #[derive(Clone, Copy)]

@@ -3,10 +3,10 @@
 use maniac_base::Version;
 use maniac_store::{Snapshot, StoreError};
 
-use super::schema_version::SchemaVersion;
 use crate::error::{MergeError, Result};
 use crate::planner::{changes, snapshot_at};
 use crate::schema_cache::schema_of;
+use crate::schema_version::SchemaVersion;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Phase {

@@ -10,11 +10,11 @@ use maniac_sqlite_host::{edit_draft, is_constraint, is_refusal};
 use maniac_store::Snapshot;
 
 use crate::apply::guard::SettingsGuard;
-use crate::apply::table::defined;
 use crate::conflict::{Conflict, Kind, Policy};
 use crate::error::Result;
 use crate::planner::changes;
 use crate::schema_cache::schema_of;
+use crate::spool::defined;
 
 const REASON: &str = "the merge bases conflict about this row, and the branches disagree about it";
 

@@ -1,0 +1,72 @@
+//! Reads the foreign keys and the unique keys that renumbering and matching depend on.
+
+use std::collections::HashSet;
+
+use maniac_sqlite_format::{Schema, Table};
+use maniac_sqlite_host::ForeignKey;
+use maniac_store::Snapshot;
+use rusqlite::Connection;
+
+use crate::error::Result;
+use crate::rules::Rules;
+use crate::schema_cache::schema_of;
+
+const UNIQUE_KEYS: &str = "SELECT lower(s.name), \
+     (SELECT group_concat(lower(ifnull(name, '')), char(31)) FROM main.pragma_index_info(i.name, 'main')) \
+     FROM main.sqlite_schema s, main.pragma_index_list(s.name, 'main') i \
+     WHERE s.type = 'table' AND s.rootpage AND i.\"unique\" AND NOT i.partial";
+
+/// `db` has the content of `snapshot`.
+pub fn read(db: &Connection, snapshot: &Snapshot, rules: &Rules) -> Result<Constraints> {
+    let references = |ForeignKey { child, parent, columns, .. }| {
+        columns.into_iter().map(move |(from, to)| Reference {
+            child: (child.to_ascii_lowercase(), from.to_ascii_lowercase()),
+            parent: (parent.to_ascii_lowercase(), to.unwrap_or_default().to_ascii_lowercase()),
+        })
+    };
+    let unique_key = |row: &rusqlite::Row<'_>| {
+        Ok((row.get(0)?, row.get::<_, String>(1)?.split('\x1f').map(str::to_owned).collect()))
+    };
+    Ok(Constraints {
+        foreign_keys: rules.foreign_keys(db, &*schema_of(snapshot)?)?.into_iter().flat_map(references).collect(),
+        unique_keys: db.prepare(UNIQUE_KEYS)?.query_map([], unique_key)?.collect::<rusqlite::Result<_>>()?,
+        ..Constraints::default()
+    })
+}
+
+/// One column of a foreign key. All names are in lower case.
+pub struct Reference {
+    /// The referring table and column.
+    pub child: (String, String),
+    /// The referenced table and column.
+    pub parent: (String, String),
+}
+
+/// The constraints of a branch that renumbering depends on.
+#[derive(Default)]
+pub struct Constraints {
+    /// The columns of all foreign keys.
+    pub foreign_keys: Vec<Reference>,
+    /// The table and the columns of each unique index.
+    pub unique_keys: Vec<(String, Vec<String>)>,
+    /// The tables whose rows may get new ids.
+    pub renumbered: HashSet<String>,
+}
+
+impl Constraints {
+    /// Returns true if a table is renumbered, and its id does not refer to that of another table.
+    pub fn assigns_ids(&self, table: &Table) -> bool {
+        id_column(table)
+            .is_some_and(|id| self.renumbered.contains(&id.0) && self.foreign_keys.iter().all(|key| key.child != id))
+    }
+}
+
+/// Returns the lower-case names of a table and of its INTEGER PRIMARY KEY.
+pub fn id_column(table: &Table) -> Option<(String, String)> {
+    Some((table.name.to_ascii_lowercase(), table.columns[table.rowid_alias?].name.to_ascii_lowercase()))
+}
+
+/// Returns true if the table has a unique index, which an INTEGER PRIMARY KEY is not.
+pub fn has_unique_key(schema: &Schema, table: &str) -> bool {
+    schema.rows.iter().any(|row| row.table_name.eq_ignore_ascii_case(table) && row.is_unique_index())
+}

@@ -1,0 +1,124 @@
+//! Matches the tables of two branches by way of their common ancestor.
+//!
+//! Names and rowids in `sqlite_schema` are comparable only between a branch and its ancestor. New
+//! tables have no ancestor, so they are matched by name.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use maniac_diff::TableMatch;
+use maniac_sqlite_format::{Schema, Table, TableKind};
+
+/// One table as it is in the ancestor and on both sides. It may be absent from any of them.
+pub struct Lineage {
+    pub base: Option<Arc<Table>>,
+    pub ours: Option<SideTable>,
+    pub theirs: Option<SideTable>,
+}
+
+/// The table on one side.
+#[derive(Clone)]
+pub struct SideTable {
+    pub table: Arc<Table>,
+    /// The ancestor's index of each column. `None` if the table is new, or has replaced the
+    /// ancestor's table of that name, for example with a different key.
+    pub columns: Option<Vec<Option<usize>>>,
+}
+
+impl Lineage {
+    pub fn ours(&self) -> Option<&SideTable> {
+        self.ours.as_ref()
+    }
+
+    pub fn theirs(&self) -> Option<&SideTable> {
+        self.theirs.as_ref()
+    }
+
+    /// Returns the ancestor's name for the table, or else the new table's, so that both directions
+    /// of a merge report the same name.
+    pub fn name(&self) -> &str {
+        self.base.iter().chain(self.tables()).next().map_or("", |table| &table.name)
+    }
+
+    /// Returns the existing definitions: ours, theirs, and then the ancestor's.
+    pub fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
+        let sides = [&self.ours, &self.theirs].into_iter().flatten().map(|present| &present.table);
+        sides.chain(&self.base)
+    }
+
+    fn any(&self) -> Option<&Table> {
+        self.tables().next().map(|table| &**table)
+    }
+
+    /// Returns true if any of the definitions is a virtual table.
+    pub fn is_virtual(&self) -> bool {
+        self.tables().any(|table| matches!(table.kind, TableKind::Virtual { .. }))
+    }
+
+    /// Returns the name in lower case, as `owner` returns it for this table's shadow tables.
+    pub fn lowercase_name(&self) -> Option<String> {
+        self.any().map(|table| table.name.to_ascii_lowercase())
+    }
+
+    pub fn is_shadow(&self) -> bool {
+        self.owner().is_some()
+    }
+
+    /// Returns the lower-case name of the virtual table, if this is a shadow table.
+    pub fn owner(&self) -> Option<String> {
+        match &self.any()?.kind {
+            TableKind::Shadow { of } => Some(of.to_ascii_lowercase()),
+            _ => None,
+        }
+    }
+}
+
+/// The tables of one side by the index of the ancestor's table, and the new ones.
+struct Side {
+    known: HashMap<usize, SideTable>,
+    new: Vec<Arc<Table>>,
+}
+
+fn is_merged(table: &Table) -> bool {
+    table.kind != TableKind::Internal
+}
+
+fn side(base: &Schema, pairs: Vec<TableMatch>) -> Side {
+    let index_of = |table: &Arc<Table>| base.tables.iter().position(|known| Arc::ptr_eq(known, table));
+    let (mut known, mut new) = (HashMap::new(), Vec::new());
+    for pair in pairs {
+        match (pair.old.as_ref().and_then(index_of), pair.new) {
+            (Some(at), Some(table)) => drop(known.insert(at, SideTable { table, columns: Some(pair.columns) })),
+            (None, Some(table)) => new.push(table),
+            (_, None) => {}
+        }
+    }
+    // A new table with the name of a dropped table replaces that table.
+    new.retain(|table| {
+        let same = |before: &Arc<Table>| before.name.eq_ignore_ascii_case(&table.name);
+        let Some(at) = base.tables.iter().position(same).filter(|at| !known.contains_key(at)) else { return true };
+        known.insert(at, SideTable { table: table.clone(), columns: None });
+        false
+    });
+    Side { known, new }
+}
+
+/// Returns the lineages of all tables except SQLite's own: first the ancestor's, then the new ones.
+pub fn lineages(base: &Schema, ours: Vec<TableMatch>, theirs: Vec<TableMatch>) -> Vec<Lineage> {
+    let (mut ours, mut theirs) = (side(base, ours), side(base, theirs));
+    let mut lineages = Vec::new();
+    for (at, base) in base.tables.iter().enumerate().filter(|(_, table)| is_merged(table)) {
+        let (ours, theirs) = (ours.known.remove(&at), theirs.known.remove(&at));
+        lineages.push(Lineage { base: Some(base.clone()), ours, theirs });
+    }
+    let new = |table: Arc<Table>| Some(SideTable { table, columns: None });
+    for table in ours.new.into_iter().filter(|table| is_merged(table)) {
+        let same = |other: &Arc<Table>| other.name.eq_ignore_ascii_case(&table.name);
+        let found = theirs.new.iter().position(same).map(|at| theirs.new.remove(at));
+        lineages.push(Lineage { base: None, ours: new(table), theirs: found.and_then(new) });
+    }
+    for table in theirs.new.into_iter().filter(|table| is_merged(table)) {
+        lineages.push(Lineage { base: None, ours: None, theirs: new(table) });
+    }
+    lineages
+}

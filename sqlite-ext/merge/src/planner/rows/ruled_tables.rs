@@ -1,0 +1,103 @@
+//! Leaves the rows of local tables out of a merge, and checks the rules against the merged tables.
+
+use std::collections::HashSet;
+
+use maniac_changeset::Target;
+use maniac_store::Snapshot;
+
+use crate::conflict::{Conflict, Policy};
+use crate::error::Result;
+use crate::planner::diff::scan;
+use crate::planner::matching::lineages::Lineage;
+use crate::planner::plan::MergePlan;
+use crate::planner::schema::tables::{Decision, RowsFrom};
+use crate::rules::{Rules, bad_rule};
+use crate::schema_cache::schema_of;
+use crate::spool::Spool;
+
+/// The local tables of a merge, by their lower-case names.
+#[derive(Default)]
+pub struct LocalTables {
+    names: HashSet<String>,
+    /// Those in which we have rows. They count as changed, so that no decision discards the rows.
+    pub filled: HashSet<String>,
+}
+
+impl LocalTables {
+    /// Removes their changes of local tables. If a table is no longer local, both sides' rows count
+    /// as new, because the base's rows were never common to them.
+    pub fn separate(
+        rules: &Rules,
+        lineages: &[Lineage],
+        [base, ours, theirs]: [&Snapshot; 3],
+        [our_changes, their_changes]: [&mut Spool; 2],
+    ) -> Result<LocalTables> {
+        let (earlier, mut local, mut published) = (Rules::known(base)?, LocalTables::default(), HashSet::new());
+        for lineage in lineages {
+            let names = || lineage.tables().map(|table| table.name.to_ascii_lowercase());
+            let was_local = earlier.is_local(lineage.name());
+            if names().any(|name| rules.is_local(&name)) || was_local && lineage.theirs.is_none() {
+                local.names.extend(names());
+                if let Some(here) = &lineage.ours
+                    && scan::count_rows(ours, &here.table, 1)? > 0
+                {
+                    local.filled.insert(here.table.name.to_ascii_lowercase());
+                }
+            } else if was_local {
+                published.extend(names());
+            }
+        }
+        remove(their_changes, &local.names)?;
+        for (snapshot, changes) in
+            [(ours, our_changes), (theirs, their_changes)].into_iter().filter(|_| !published.is_empty())
+        {
+            remove(changes, &published)?;
+            for table in &schema_of(snapshot)?.tables {
+                if published.contains(&table.name.to_ascii_lowercase()) {
+                    scan::append_all_rows(snapshot, table, changes)?;
+                }
+            }
+        }
+        Ok(local)
+    }
+
+    /// Ensures that no local table is refilled with their rows.
+    pub fn protect(&self, lineages: &[Lineage], decisions: &mut [Decision], plan: &mut MergePlan) {
+        for (lineage, decision) in lineages.iter().zip(decisions) {
+            let Some(name) = lineage.lowercase_name().filter(|name| self.names.contains(name)) else { continue };
+            if decision.rows == RowsFrom::TheirsAndOurs && self.filled.contains(&name) {
+                let reason = "its local rows do not fit the other branch's definition (change or delete them first)";
+                plan.refusals.push(Conflict::broken("table", &name, reason));
+            } else if decision.rows.is_whole() {
+                decision.rows = RowsFrom::Changes;
+            }
+        }
+    }
+}
+
+fn remove(changes: &mut Spool, tables: &HashSet<String>) -> Result<()> {
+    if !changes.tables().is_disjoint(tables) {
+        *changes = changes.rewritten(&mut |kept, header, change| {
+            if !tables.contains(&Target::of(&header).table.to_ascii_lowercase()) {
+                kept.push(&header, &change);
+            }
+        })?;
+    }
+    Ok(())
+}
+
+/// Fails if one of our rules does not fit the merged tables. A rule that only they have is a
+/// conflict instead, because it cannot be removed here before the merge.
+pub fn check_rules(plan: &mut MergePlan, ours: &Snapshot, policy: Policy) -> Result<()> {
+    if plan.schema_conflicts.iter().any(Conflict::is_unresolved) {
+        return Ok(());
+    }
+    for (rule @ (table, column, _), reason) in plan.rules.mismatches(&plan.tables) {
+        if Rules::read(ours)?.iter().any(|own| own == rule) {
+            return Err(bad_rule(table, column, reason));
+        }
+        let name = [table, column].join(".");
+        plan.schema_conflicts.push(Conflict::of_object("merge rule", name.trim_end_matches('.'), &reason, policy));
+    }
+    Ok(())
+}

@@ -1,0 +1,45 @@
+//! The three-way merge of AUTOINCREMENT counters.
+
+use maniac_history::settings::Settings;
+use maniac_sqlite_format::{Table, has_keyword};
+
+use crate::planner::diff::settings::Sides;
+use crate::planner::matching::lineages::{Lineage, SideTable};
+use crate::planner::plan::{MergePlan, Renumbered};
+use crate::planner::schema::tables::Decision;
+
+impl Sides {
+    /// Merges the counters. If both sides changed one, the larger value wins, so that no key is
+    /// reused.
+    pub fn counters(&self, lineages: &[Lineage], decisions: &[Decision], plan: &mut MergePlan) {
+        for (lineage, decision) in lineages.iter().zip(decisions) {
+            let Some(merged) =
+                decision.merged.as_ref().filter(|merged| has_keyword(&merged.table.sql, "autoincrement"))
+            else {
+                continue;
+            };
+            let counter = |settings: &Settings, table: Option<&Table>| {
+                table.and_then(|table| settings.sequences.get(&table.name).copied())
+            };
+            let of_side = |settings: &Settings, side: &Option<SideTable>| {
+                counter(settings, side.as_ref().map(|present| &*present.table))
+            };
+            let base = counter(&self.base, lineage.base.as_deref());
+            let (here, there) = (of_side(&self.ours, &lineage.ours), of_side(&self.theirs, &lineage.theirs));
+            let counts = |side: &Option<SideTable>| {
+                side.as_ref().is_some_and(|side| has_keyword(&side.table.sql, "autoincrement"))
+            };
+            let merged_counter = match (here == base, there == base) {
+                _ if plan.rules.is_local(&merged.table.name) => here,
+                // Dropping the table or its AUTOINCREMENT does not reset the other side's counter.
+                _ if !counts(&lineage.ours) || !counts(&lineage.theirs) => here.max(there),
+                (_, true) => here,
+                (true, false) => there,
+                (false, false) => here.max(there),
+            };
+            let is_here = |row: &&Renumbered| lineage.ours.as_ref().is_some_and(|ours| ours.table.name == row.table);
+            let newest_id = plan.renumbered.iter().filter(is_here).map(|row| row.new).max();
+            plan.counters.push((merged.table.name.clone(), merged_counter.max(newest_id)));
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Finds the updates that the other side's changes could mix with the old row. For these alone it
+//! matters whether the update is really a new row under a reused id.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+use maniac_changeset::{Change, Op, TableHeader};
+use maniac_sqlite_format::{Schema, TableKind, quote_identifier};
+use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::{row_values, sql_value};
+use maniac_store::Snapshot;
+
+use super::reused_keys::{ReusedKeys, RowId};
+use crate::conflict::{Conflict, Kind};
+use crate::constraints;
+use crate::constraints::has_unique_key;
+use crate::error::Result;
+use crate::key_filter::KeyFilter;
+use crate::planner::key::integer_key;
+use crate::rules::Rules;
+use crate::schema_cache::schema_of;
+use crate::spool::Spool;
+use crate::virtual_tables::search::reader::prepare_if_valid;
+
+/// The changes of a side, its snapshot and its schema.
+type Side<'s> = (&'s Spool, &'s Snapshot, &'s Schema);
+type IdsByTable = BTreeMap<String, BTreeSet<i64>>;
+
+fn row_id(header: &TableHeader<'_>, change: &Change<'_>) -> RowId {
+    (header.name.to_owned(), change.key(header))
+}
+
+/// Returns the tables with integer ids in which a side has updated rows.
+fn updated_tables((changes, _, schema): Side<'_>) -> BTreeSet<&str> {
+    let has_ids = |name: &&str| {
+        schema.table(name).is_some_and(|table| table.kind == TableKind::Ordinary && table.rowid_alias.is_some())
+    };
+    let updated = changes.sections().iter().filter(|section| section.updates > 0);
+    updated.map(|section| section.header().name).filter(has_ids).collect()
+}
+
+/// Returns the ids of each side's updated rows, if the other side changes them, refers to them, or
+/// takes away their new parent.
+pub fn find(rules: &Rules, sides: [Side<'_>; 2]) -> Result<[IdsByTable; 2]> {
+    let ([(here, ours, our_schema), (there, theirs, their_schema)], tables) = (sides, sides.map(updated_tables));
+    if here.rows() == 0 || there.rows() == 0 || tables.iter().all(BTreeSet::is_empty) {
+        return Ok(Default::default());
+    }
+    let our_keys = &ReusedKeys::new(ours, our_schema, rules)?;
+    let their_keys = if our_schema == their_schema { our_keys } else { &ReusedKeys::new(theirs, their_schema, rules)? };
+    let (here, there) = ((here, our_keys), (there, their_keys));
+    Ok([of_side(&tables[0], here, there)?, of_side(&tables[1], there, here)?])
+}
+
+fn of_side(
+    tables: &BTreeSet<&str>,
+    (own, own_keys): (&Spool, &ReusedKeys),
+    (other, other_keys): (&Spool, &ReusedKeys),
+) -> Result<IdsByTable> {
+    let mut shared = IdsByTable::new();
+    if tables.is_empty() {
+        return Ok(shared);
+    }
+    let (mut filter, mut changed, mut referenced) =
+        (KeyFilter::with_capacity(own.rows()), HashMap::new(), HashSet::new());
+    own.for_each(&mut |header, change| {
+        if change.op != Op::Insert {
+            for row in own_keys.parents(&header, &change).chain([row_id(&header, &change)]) {
+                filter.insert(&row);
+            }
+        }
+    })?;
+    other.for_each(&mut |header, change| {
+        changed.extend(Some((row_id(&header, &change), change.op)).filter(|(row, _)| filter.may_contain(row)));
+        referenced.extend(other_keys.parents(&header, &change).filter(|row| filter.may_contain(row)));
+    })?;
+    if changed.is_empty() && referenced.is_empty() {
+        return Ok(shared);
+    }
+    // A policy may restore a deleted row, with its references.
+    own.for_each(&mut |header, change| {
+        if change.op == Op::Delete && changed.get(&row_id(&header, &change)) == Some(&Op::Update) {
+            referenced.extend(own_keys.parents(&header, &Change { new: change.old, ..change }));
+        }
+    })?;
+    own.for_each(&mut |header, change| {
+        let (row, is_lost) =
+            (row_id(&header, &change), |parent| changed.get(&parent).is_some_and(|op| *op != Op::Update));
+        if change.op == Op::Update
+            && tables.contains(header.name)
+            && (changed.contains_key(&row)
+                || referenced.contains(&row)
+                || own_keys.parents(&header, &change).any(is_lost))
+        {
+            shared.entry(row.0).or_default().extend(integer_key(&header, &change));
+        }
+    })?;
+    Ok(shared)
+}
+
+/// Returns a conflict for each of the `shared` ids that has passed to another row, as a unique name
+/// shows. One transaction that deletes and inserts leaves no other trace of that.
+pub fn exchanged_ids([base, ours, theirs]: [&Snapshot; 3], shared: &[IdsByTable; 2]) -> Result<Vec<Conflict>> {
+    let (schema, mut conflicts) = (schema_of(base)?, Vec::new());
+    for (side, tables) in [ours, theirs]
+        .into_iter()
+        .zip(shared)
+        .filter(|(_, tables)| tables.keys().any(|table| has_unique_key(&schema, table)))
+    {
+        let (before, after) = (to_snapshot(base)?, to_snapshot(side)?);
+        let keys = constraints::read(&before, base, &Rules::default())?.unique_keys;
+        for ((table, ids), (of, key)) in tables.iter().flat_map(|table| keys.iter().map(move |key| (table, key))) {
+            let ([column], true) = (&key[..], table.eq_ignore_ascii_case(of)) else { continue };
+            let (from, name) = (quote_identifier(table), format!("t.{}", quote_identifier(column)));
+            let queries = [
+                format!("SELECT {name} FROM {from} t WHERE _rowid_ = ? AND typeof({name}) = 'text'"),
+                format!("SELECT 1 FROM {from} t WHERE _rowid_ <> ? AND {name} = ?"),
+            ];
+            let mut moved = BTreeSet::<&i64>::new();
+            for (one, other) in [(&before, &after), (&after, &before)] {
+                let (Some(mut read), Some(mut find)) =
+                    (prepare_if_valid(one, &queries[0])?, prepare_if_valid(other, &queries[1])?)
+                else {
+                    continue;
+                };
+                for id in ids {
+                    for row in read.query_map([id], |row| Ok(row_values(row)))? {
+                        moved.extend(find.exists((id, sql_value(&row?[0])))?.then_some(id));
+                    }
+                }
+            }
+            let reason = format!(
+                "a value of the unique key {table}.{column} has moved to another id, so the other side's edits of this \
+                 id and its references to it may reach another row"
+            );
+            conflicts.extend(
+                moved
+                    .iter()
+                    .map(|id| Conflict::new(Kind::Both, table, format!(r#"{{"_rowid_":{id}}}"#), Some(reason.clone()))),
+            );
+        }
+    }
+    Ok(conflicts)
+}

@@ -1,0 +1,368 @@
+//! Decides the outcome of a merge for each table.
+//!
+//! | one side | other side | the table |
+//! |---|---|---|
+//! | as it was | anything | as on the other side |
+//! | dropped | dropped | is gone |
+//! | changed, still the same table | changed, still the same table | definitions and rows merged |
+//! | recreated | recreated with the same text | the rows of both |
+//! | any other change | any other change | a conflict |
+
+use std::collections::{HashMap, HashSet};
+
+use maniac_sqlite_format::{Encoding, Schema, Table, TableKind, same_statement};
+
+use super::columns::{self, MergedTable};
+use super::written_columns::WrittenColumns;
+use crate::bookkeeping::is_bookkeeping;
+use crate::conflict::{Conflict, Policy};
+use crate::planner::matching::lineages::{Lineage, SideTable};
+use crate::spool::Spool;
+
+/// The source of a merged table's rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RowsFrom {
+    /// Only our rows.
+    Ours,
+    /// Our rows, with their changes applied.
+    Both,
+    /// Only their changes, because they created the table.
+    Changes,
+    /// Only their rows.
+    Theirs,
+    /// Their rows, with our changes applied.
+    TheirsAndOurs,
+}
+
+impl RowsFrom {
+    /// Returns true if all of their rows must be read.
+    pub fn is_whole(self) -> bool {
+        matches!(self, RowsFrom::Theirs | RowsFrom::TheirsAndOurs)
+    }
+}
+
+/// The outcome of the merge for one table.
+#[derive(Clone, Debug)]
+pub struct Decision {
+    /// True if our table is dropped, possibly to be replaced by theirs.
+    pub drop: bool,
+    /// True if the table is created from `merged`. Unless `drop` is set, our rows are copied to it.
+    pub make: bool,
+    pub merged: Option<MergedTable>,
+    pub rows: RowsFrom,
+    /// True if the table had a conflict, which the merge policy decided.
+    pub resolved: bool,
+}
+
+impl Decision {
+    /// Returns true if values of `ours` are discarded, or its rows cannot be copied to the new table.
+    pub fn overwrites(&self, ours: &Table) -> bool {
+        self.drop
+            || self.merged.as_ref().filter(|_| self.make).is_some_and(|MergedTable { table, from_ours, .. }| {
+                let mut added = table.changeset_columns().filter(|(n, _)| from_ours[*n].is_none());
+                added.any(|(_, column)| column.not_null && column.default_sql.is_none())
+                    || ours.changeset_columns().any(|(n, _)| !from_ours.contains(&Some(n)))
+            })
+    }
+
+    pub fn ours(lineage: &Lineage) -> Decision {
+        let merged = lineage.ours.as_ref().map(|ours| MergedTable {
+            table: ours.table.clone(),
+            from_ours: identity(&ours.table),
+            from_theirs: vec![None; ours.table.columns.len()],
+        });
+        Decision { drop: false, make: false, merged, rows: RowsFrom::Ours, resolved: false }
+    }
+
+    pub fn theirs(lineage: &Lineage, rows: RowsFrom) -> Decision {
+        let merged = lineage.theirs.as_ref().map(|theirs| MergedTable {
+            table: theirs.table.clone(),
+            from_ours: vec![None; theirs.table.columns.len()],
+            from_theirs: identity(&theirs.table),
+        });
+        Decision { drop: lineage.ours.is_some(), make: merged.is_some(), merged, rows, resolved: false }
+    }
+
+    fn theirs_and_ours(lineage: &Lineage, merged: MergedTable) -> Decision {
+        Decision { merged: Some(merged), ..Decision::theirs(lineage, RowsFrom::TheirsAndOurs) }
+    }
+
+    fn both(merged: MergedTable, make: bool) -> Decision {
+        Decision { drop: false, make, merged: Some(merged), rows: RowsFrom::Both, resolved: false }
+    }
+}
+
+pub fn is_virtual(table: &Table) -> bool {
+    matches!(table.kind, TableKind::Virtual { .. })
+}
+
+pub fn identity(table: &Table) -> Vec<Option<usize>> {
+    (0..table.columns.len()).map(Some).collect()
+}
+
+/// The names of tables with changed rows, in lower case.
+pub struct Edited {
+    pub here: HashSet<String>,
+    pub there: HashSet<String>,
+    pub columns_here: WrittenColumns,
+    pub columns_there: WrittenColumns,
+    pub is_undo: bool,
+}
+
+/// Returns the tables with changed rows, including virtual tables whose shadow tables changed.
+pub fn edited(changes: &Spool, schema: &Schema) -> HashSet<String> {
+    let mut edited = changes.tables();
+    for table in &schema.tables {
+        if let TableKind::Shadow { of } = &table.kind
+            && edited.contains(&table.name.to_ascii_lowercase())
+        {
+            edited.insert(of.to_ascii_lowercase());
+        }
+    }
+    edited
+}
+
+fn changed(lineage: &Lineage, side: Option<&SideTable>, edited: &HashSet<String>) -> bool {
+    match (&lineage.base, side) {
+        (None, side) => side.is_some(),
+        (Some(base), Some(SideTable { table, columns: Some(_) })) => {
+            edited.contains(&table.name.to_ascii_lowercase()) || table.name != base.name || table.sql != base.sql
+        }
+        (Some(_), _) => true,
+    }
+}
+
+/// Returns a decision for each lineage. `is_theirs_first` selects the tables that must
+/// be refilled with their rows instead of ours.
+pub fn decide(
+    lineages: &[Lineage],
+    edited: &Edited,
+    (policy, has_their_order): (Policy, bool),
+    is_theirs_first: &dyn Fn(&MergedTable) -> bool,
+    encoding: Encoding,
+    conflicts: &mut Vec<Conflict>,
+) -> Vec<Decision> {
+    let mut decisions: Vec<Decision> = Vec::new();
+    let virtual_tables = lineages.iter().filter(|lineage| lineage.is_virtual());
+    let owners: HashSet<String> =
+        virtual_tables.flat_map(Lineage::tables).map(|table| table.name.to_ascii_lowercase()).collect();
+    for lineage in lineages {
+        let (ours, theirs) = (lineage.ours.as_ref(), lineage.theirs.as_ref());
+        let (here, there) = (changed(lineage, ours, &edited.here), changed(lineage, theirs, &edited.there));
+        let decided = match (here, there) {
+            (_, false) => Ok(Decision::ours(lineage)),
+            (false, true) => Ok(taken_over(lineage)),
+            // `upgrade` reports a conflict if the two lists of migrations differ.
+            (true, true) if !edited.is_undo && lineage.tables().all(|table| is_bookkeeping(table)) => {
+                Ok(match policy {
+                    Policy::Ours => Decision::ours(lineage),
+                    Policy::Abort | Policy::Theirs => Decision::theirs(lineage, RowsFrom::Theirs),
+                })
+            }
+            (true, true) => both(lineage, encoding, has_their_order)
+                .and_then(|decision| check_dropped_columns(lineage, edited).map(|()| decision)),
+        };
+        decisions.push(decided.unwrap_or_else(|reason| {
+            // A shadow table needs no report if the conflict of its virtual table covers it.
+            if !lineage.owner().is_some_and(|owner| owners.contains(&owner)) || same_rows(lineage) {
+                conflicts.push(conflict(lineage, reason, policy));
+            }
+            resolve(lineage, policy)
+        }));
+    }
+    for (lineage, decision) in lineages.iter().zip(&mut decisions) {
+        let Decision { drop: false, make: true, rows: RowsFrom::Both, resolved, merged: Some(merged) } = &decision
+        else {
+            continue;
+        };
+        if is_theirs_first(merged) {
+            *decision = Decision { resolved: *resolved, ..Decision::theirs_and_ours(lineage, merged.clone()) };
+        }
+    }
+    shadows(lineages, &mut decisions);
+    decisions
+}
+
+/// Fails if one side wrote to a column that the other side dropped.
+fn check_dropped_columns(lineage: &Lineage, edited: &Edited) -> Result<(), String> {
+    let (Some(ours), Some(theirs)) = (&lineage.ours, &lineage.theirs) else { return Ok(()) };
+    // With equal definitions, the columns are merged by their names.
+    if same_statement(&ours.table.sql, &theirs.table.sql) {
+        return Ok(());
+    }
+    let sides = [
+        (edited.columns_here.dropped_by(ours, theirs), theirs, "written on this branch, dropped on the other"),
+        (edited.columns_there.dropped_by(theirs, ours), ours, "dropped on this branch, written on the other"),
+    ];
+    let reasons = sides.into_iter().filter_map(|(names, dropper, what)| {
+        let has_added = dropper.columns.iter().flatten().any(Option::is_none);
+        let hint = if has_added {
+            " (if it was renamed, give that in the third argument of maniac_merge, or with --rename)"
+        } else {
+            ""
+        };
+        Some(format!("column {} {what}{hint}", names?))
+    });
+    reasons.reduce(|one, other| format!("{one}; {other}")).map_or(Ok(()), Err)
+}
+
+/// Returns the merged names of the tables that get a definition other than the preferred side's.
+pub fn redefined_by_loser(lineages: &[Lineage], decisions: &[Decision], policy: Policy) -> Vec<String> {
+    let redefined = |(lineage, decision): (&Lineage, &Decision)| {
+        let winner = match policy {
+            Policy::Abort => return None,
+            Policy::Ours => lineage.ours.as_ref()?,
+            Policy::Theirs => lineage.theirs.as_ref()?,
+        };
+        let merged = &decision.merged.as_ref()?.table;
+        (!same_statement(&merged.sql, &winner.table.sql)).then(|| merged.name.clone())
+    };
+    lineages.iter().zip(decisions).filter_map(redefined).collect()
+}
+
+/// Decides the outcome for a table that only their side changed.
+fn taken_over(lineage: &Lineage) -> Decision {
+    match (&lineage.ours, &lineage.theirs) {
+        (Some(ours), Some(theirs)) if same_rows(lineage) => {
+            // A rename changes the SQL text of a shadow table, but not its definition.
+            if ours.table.sql == theirs.table.sql || lineage.is_shadow() {
+                return Decision::both(kept_shape(ours, theirs), false);
+            }
+            let copied = lineage.base.as_ref().is_some_and(|base| columns::only_names_and_columns(base, theirs));
+            if copied {
+                return Decision::both(their_shape(ours, theirs), true);
+            }
+            // Our rows may violate their definition until their changes are applied.
+            Decision::theirs(lineage, RowsFrom::Theirs)
+        }
+        _ => Decision::theirs(lineage, RowsFrom::Changes),
+    }
+}
+
+/// Returns true if both sides still have the ancestor's table with its key. A virtual table must
+/// also have the same definition on both sides.
+fn same_rows(lineage: &Lineage) -> bool {
+    let text = |side: &Option<SideTable>| side.as_ref().map(|present| present.table.sql.clone());
+    if lineage.is_virtual()
+        && !matches!((text(&lineage.ours), text(&lineage.theirs)), (Some(ours), Some(theirs)) if same_statement(&ours, &theirs))
+    {
+        return false;
+    }
+    let same = |side: &Option<SideTable>| side.as_ref().is_some_and(|present| present.columns.is_some());
+    lineage.base.is_some() && same(&lineage.ours) && same(&lineage.theirs)
+}
+
+/// Decides the outcome for a table that both sides changed. The error describes the conflict.
+fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<Decision, String> {
+    let (ours, theirs) = match (&lineage.ours, &lineage.theirs) {
+        (None, None) => return Ok(Decision::ours(lineage)),
+        (Some(ours), Some(theirs)) => (ours, theirs),
+        (None, Some(_)) if lineage.base.is_some() => return Err("dropped on this branch, changed on the other".into()),
+        (Some(_), None) if lineage.base.is_some() => return Err("changed on this branch, dropped on the other".into()),
+        _ => return Ok(taken_over(lineage)),
+    };
+    let alike = same_statement(&ours.table.sql, &theirs.table.sql);
+    if !same_rows(lineage) {
+        return match (&lineage.base, alike) {
+            (_, true) if ours.columns.is_none() && theirs.columns.is_none() => {
+                Ok(Decision::both(side_by_side(ours), false))
+            }
+            (None, _) => Err("created differently on both branches".into()),
+            (Some(_), _) if lineage.is_virtual() => Err("changed on both branches, and its definition on one".into()),
+            (Some(_), _) => Err("changed on both branches, and its key on one".into()),
+        };
+    }
+    let Some(base) = &lineage.base else { return Ok(Decision::ours(lineage)) };
+    if alike {
+        return Ok(Decision::both(side_by_side(ours), false));
+    }
+    let (here, there) = (&ours.table.sql, &theirs.table.sql);
+    if *there == base.sql || (same_statement(there, &base.sql) && *here != base.sql) || lineage.is_shadow() {
+        return Ok(Decision::both(kept_shape(ours, theirs), false));
+    }
+    if same_statement(here, &base.sql) {
+        return Ok(Decision::both(their_shape(ours, theirs), true));
+    }
+    if lineage.is_virtual() {
+        return Err("changed differently on both branches".into());
+    }
+    let mut merged = columns::merge(base, ours, theirs, encoding)?;
+    if has_their_order {
+        let MergedTable { table, from_ours, from_theirs } = columns::merge(base, theirs, ours, encoding)?;
+        merged = MergedTable { table, from_ours: from_theirs, from_theirs: from_ours };
+    }
+    if same_statement(&merged.table.sql, here) {
+        return Ok(Decision::both(MergedTable { table: ours.table.clone(), ..merged }, false));
+    }
+    Ok(Decision::both(merged, true))
+}
+
+/// Returns the identity mapping, for sides that have the same columns in the same order.
+fn side_by_side(ours: &SideTable) -> MergedTable {
+    let same = identity(&ours.table);
+    MergedTable { table: ours.table.clone(), from_ours: same.clone(), from_theirs: same }
+}
+
+fn kept_shape(ours: &SideTable, theirs: &SideTable) -> MergedTable {
+    MergedTable { table: ours.table.clone(), from_ours: identity(&ours.table), from_theirs: across(ours, theirs) }
+}
+
+fn their_shape(ours: &SideTable, theirs: &SideTable) -> MergedTable {
+    MergedTable { table: theirs.table.clone(), from_ours: across(theirs, ours), from_theirs: identity(&theirs.table) }
+}
+
+/// Maps each column of `one` to the column of `other` that has the same ancestor.
+fn across(one: &SideTable, other: &SideTable) -> Vec<Option<usize>> {
+    let (Some(one), Some(other)) = (&one.columns, &other.columns) else { return vec![None; one.table.columns.len()] };
+    one.iter().map(|base| base.and_then(|base| other.iter().position(|known| *known == Some(base)))).collect()
+}
+
+pub fn conflict(lineage: &Lineage, reason: String, policy: Policy) -> Conflict {
+    let sql = |present: &Option<SideTable>| present.as_ref().map(|present| present.table.sql.clone());
+    Conflict {
+        old: lineage.base.as_ref().map(|table| table.sql.clone()),
+        current: sql(&lineage.ours),
+        new: sql(&lineage.theirs),
+        ..Conflict::of_object("table", lineage.name(), &reason, policy)
+    }
+}
+
+/// Resolves a table's conflict in favour of the preferred side. If both sides still have the
+/// ancestor's table, only the definition is chosen and the rows are merged. Otherwise the preferred
+/// table is taken with its rows.
+fn resolve(lineage: &Lineage, policy: Policy) -> Decision {
+    let decision = match (policy, &lineage.ours, &lineage.theirs) {
+        (Policy::Theirs, Some(ours), Some(theirs)) if same_rows(lineage) => {
+            let merged = their_shape(ours, theirs);
+            // Only their rows have the values of a column that we dropped.
+            let lost = |(n, base): (usize, &Option<usize>)| base.is_some() && merged.from_ours[n].is_none();
+            match theirs.columns.iter().flatten().enumerate().any(lost) {
+                true => Decision::theirs_and_ours(lineage, merged),
+                false => Decision::both(merged, true),
+            }
+        }
+        (Policy::Theirs, ..) => Decision::theirs(lineage, RowsFrom::Theirs),
+        (_, Some(ours), Some(theirs)) if same_rows(lineage) => Decision::both(kept_shape(ours, theirs), false),
+        _ => Decision::ours(lineage),
+    };
+    Decision { resolved: true, ..decision }
+}
+
+/// Makes shadow tables follow their virtual table if it is created, dropped or in conflict.
+fn shadows(lineages: &[Lineage], decisions: &mut [Decision]) {
+    let mut owners: HashMap<String, Decision> = HashMap::new();
+    for (lineage, decision) in lineages.iter().zip(&*decisions) {
+        if lineage.is_virtual() && (decision.drop || decision.make || decision.resolved) {
+            owners.extend(lineage.lowercase_name().map(|name| (name, decision.clone())));
+        }
+    }
+    for (lineage, decision) in lineages.iter().zip(decisions) {
+        let Some(owner) = lineage.owner().and_then(|owner| owners.get(&owner)) else { continue };
+        *decision = if owner.drop || owner.make {
+            let drop = owner.drop && lineage.ours.is_some();
+            Decision { drop, resolved: owner.resolved, ..Decision::theirs(lineage, owner.rows) }
+        } else {
+            Decision { resolved: true, ..Decision::ours(lineage) }
+        };
+    }
+}

@@ -1,0 +1,212 @@
+//! Finds later writes to the values that an undo changes.
+//!
+//! A three-way merge accepts a value that both sides have changed alike. An undo must not: if a
+//! mistake lowers a count from 5 to 4, and a later insert raises it to 5, the right count is 6.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use maniac_base::{Value, Version};
+use maniac_changeset::{Change, Op, TableHeader, Target};
+use maniac_diff::match_tables;
+use maniac_history::{columns, difference_in_pieces, row, sql_literal};
+use maniac_sqlite_format::{Schema, Table, TableKind};
+use maniac_store::{Snapshot, StoreError};
+
+use super::scope::{Scope, difference};
+use crate::constraints::has_unique_key;
+use crate::error::Result;
+use crate::key_filter::KeyFilter;
+use crate::planner::diff::Diff;
+use crate::planner::diff::scan::recent_changes;
+use crate::planner::rows::reused_keys::{ReusedKeys, RowId};
+use crate::rules::Rules;
+use crate::schema_cache::schema_of;
+use crate::spool::defined;
+use crate::spool::{Spool, each};
+
+/// The last version that has written a row in each way.
+#[derive(Default)]
+pub struct Writes {
+    pub inserted: Option<Version>,
+    pub deleted: Option<Version>,
+    /// The updated columns with their last values, the most recent one last.
+    pub updated: Vec<(String, Version, Value<'static>)>,
+    /// The values of the last write, as JSON.
+    pub newest: Option<String>,
+    /// The last version that has changed each field by an amount, which is spelled in SQL.
+    pub amounts: HashMap<(usize, String), Version>,
+}
+
+/// The later writes to the rows that an undo may change.
+pub struct LaterWrites {
+    wanted: KeyFilter,
+    pub rows: HashMap<RowId, Writes>,
+    pub reused: ReusedKeys,
+    /// The names that renamed tables have in the undo's changes.
+    aliases: HashMap<String, String>,
+    /// False while changes are read only for their reused keys.
+    records_writes: bool,
+    /// True if the undo changes counters, and a second run must be noticed.
+    records_amounts: bool,
+    /// The schema of the undo's changes.
+    schema: Arc<Schema>,
+    /// The tables in which no constraint keeps a second run from restoring the rows again.
+    repeatable: HashSet<String>,
+    /// The fingerprints of their restored rows, each with true if one copy suggests an earlier undo.
+    restored: HashMap<u64, bool>,
+    /// The fingerprints that each version has inserted.
+    copies: BTreeMap<Version, HashSet<u64>>,
+}
+
+impl LaterWrites {
+    /// Reads the writes from the base to our side, for an undo's changes and increments. They come
+    /// from the log if the scope asks for that and it is retained, and otherwise from the net changes.
+    pub fn read(diff: &Diff<'_>, increments: &Spool, scope: &Scope, rules: &Rules) -> Result<Option<LaterWrites>> {
+        let Diff { snapshots: [base, ours, theirs], schemas, ours: net, theirs: changes, .. } = diff;
+        if base.version() == ours.version() {
+            return Ok(None);
+        }
+        let is_repeatable = |table: &&Arc<Table>| {
+            table.kind == TableKind::Ordinary
+                && !scope.is_forced
+                && (table.key.is_empty() || table.rowid_alias.is_some() && scope.has_new_ids)
+                && !has_unique_key(&schemas.theirs, &table.name)
+        };
+        let mut writes = LaterWrites {
+            repeatable: schemas.theirs.tables.iter().filter(is_repeatable).map(|table| table.name.clone()).collect(),
+            wanted: KeyFilter::with_capacity(2 * changes.rows() + increments.rows()),
+            rows: HashMap::new(),
+            reused: ReusedKeys::new(theirs, &schemas.theirs, rules)?,
+            aliases: HashMap::new(),
+            records_writes: false,
+            records_amounts: increments.rows() > 0 && !scope.is_forced,
+            schema: schemas.theirs.clone(),
+            restored: HashMap::new(),
+            copies: BTreeMap::new(),
+        };
+        if !scope.ignores_foreign_keys {
+            writes.reused.guess_references(&schemas.theirs);
+        }
+        for spool in [changes, increments] {
+            spool.for_each(&mut |header, change| {
+                writes.wanted.insert(&(header.name, change.key(&header)));
+                if let Some(row) = writes.fingerprint(&schemas.theirs, &header, &change) {
+                    // Children and rows without a key are often equal by chance.
+                    let has_key = schemas.theirs.table(header.name).is_some_and(|table| !table.key.is_empty());
+                    writes.restored.insert(row, has_key && !writes.reused.has_references(header.name));
+                }
+                for parent in writes.reused.parents(&header, &change) {
+                    writes.wanted.insert(&parent);
+                }
+            })?;
+        }
+        writes.follow_renames(&schemas.theirs, &schemas.base);
+        if scope.is_revert && scope.table.is_some() {
+            // The reverted versions may have deleted a parent row that is not selected.
+            writes.add_all(&recent_changes(theirs.original(), base)?.0, &schemas.base, base.version())?;
+        }
+        writes.records_writes = scope.checks_each_version;
+        let is_logged = writes.add_log(base, ours)?;
+        if !is_logged {
+            writes.follow_renames(&schemas.base, &schemas.ours);
+        }
+        if !is_logged || !scope.checks_each_version {
+            writes.records_writes = true;
+            writes.add_all(net, &schemas.ours, ours.version())?;
+        }
+        Ok(Some(writes))
+    }
+
+    fn follow_renames(&mut self, before: &Schema, after: &Schema) {
+        let pairs = match_tables(before, after).into_iter().filter_map(|pair| pair.old.zip(pair.new));
+        let names =
+            pairs.map(|(old, new)| (new.name.clone(), self.aliases.get(&old.name).unwrap_or(&old.name).clone()));
+        self.aliases = names.filter(|(name, alias)| name != alias).collect();
+    }
+
+    fn add_all(&mut self, changes: &Spool, schema: &Schema, version: Version) -> Result<()> {
+        changes.pieces().try_for_each(|piece| self.add(&changes.read(piece)?, schema, version))
+    }
+
+    /// Returns false if the log is pruned.
+    fn add_log(&mut self, base: &Snapshot, ours: &Snapshot) -> Result<bool> {
+        let (store, branch, mut schema) = (ours.store(), ours.branch(), schema_of(base)?);
+        let entries = match store.entries(branch, base.version()) {
+            Err(StoreError::HistoryPruned { .. }) => return Ok(false),
+            entries => entries?,
+        };
+        for entry in entries.up_to(ours.version()).transactions() {
+            let entry = match entry {
+                Err(StoreError::HistoryPruned { .. }) => return Ok(false),
+                entry => entry?,
+            };
+            if entry.schema.is_empty() && !entry.derived && entry.references.is_none() {
+                self.add(&entry.changeset, &schema, entry.version)?;
+                continue;
+            }
+            let (before, after) = (store.snapshot(branch, entry.base)?, store.snapshot(branch, entry.version)?);
+            let previous = std::mem::replace(&mut schema, schema_of(&after)?);
+            self.follow_renames(&previous, &schema);
+            difference_in_pieces(&before, &after)?.1.try_for_each(|piece| self.add(&piece?, &schema, entry.version))?;
+        }
+        Ok(true)
+    }
+
+    fn add(&mut self, changeset: &[u8], schema: &Schema, version: Version) -> Result<()> {
+        each(changeset, |header, change| {
+            if !self.restored.is_empty()
+                && let Some(row) =
+                    self.fingerprint(schema, &header, &change).filter(|row| self.restored.contains_key(row))
+            {
+                self.copies.entry(version).or_default().insert(row);
+            }
+            let key = change.key(&header);
+            // A table that is rebuilt in several transactions gets its old name by a rename.
+            for name in self.aliases.get(header.name).map(String::as_str).into_iter().chain([header.name]) {
+                if !self.wanted.may_contain(&(name, &key)) {
+                    continue;
+                }
+                let id = (name.to_owned(), key.clone());
+                self.reused.add(&id, &change, version);
+                if !self.records_writes {
+                    continue;
+                }
+                let (writes, names) = (self.rows.entry(id).or_default(), columns(schema, &header));
+                if let (Some(old), Some(new), true) = (change.old, change.new, self.records_amounts) {
+                    let amounts = old.fields().zip(new.fields()).map(|(old, new)| difference(old, new));
+                    writes.amounts.extend(spelled(amounts).map(|amount| (amount, version)));
+                }
+                writes.newest = row(Target::of(&header).table, &names, &header, &change).new;
+                match change.op {
+                    Op::Insert => writes.inserted = Some(version),
+                    Op::Delete => writes.deleted = Some(version),
+                    Op::Update => {
+                        for (n, value) in change.new.into_iter().flat_map(defined) {
+                            writes.updated.retain(|(known, ..)| *known != names[n]);
+                            writes.updated.push((names[n].clone(), version, value.into_owned()));
+                        }
+                    }
+                }
+            }
+        })
+    }
+
+    fn fingerprint(&self, schema: &Schema, header: &TableHeader<'_>, change: &Change<'_>) -> Option<u64> {
+        let table = self.schema.table(self.repeatable.get(header.name).filter(|_| change.op == Op::Insert)?)?;
+        Some(self.reused.fingerprint(table, &columns(schema, header), change))
+    }
+
+    /// Returns a version that seems to have restored the same rows, apart from their ids.
+    pub fn earlier_undo(&self) -> Option<Version> {
+        self.copies
+            .iter()
+            .find(|(_, rows)| 2 * rows.len() > self.restored.len() || rows.iter().any(|row| self.restored[row]))
+            .map(|(version, _)| *version)
+    }
+}
+
+/// Returns each amount with its field, spelled in SQL.
+pub fn spelled<'v>(amounts: impl Iterator<Item = Option<Value<'v>>>) -> impl Iterator<Item = (usize, String)> {
+    amounts.enumerate().filter_map(|(field, amount)| Some((field, sql_literal(&amount?))))
+}

@@ -1,0 +1,5 @@
+//! Holds the steps that an undo adds to the stages of a merge.
+
+pub mod later_writes;
+pub mod overlap;
+pub mod scope;

@@ -1,0 +1,60 @@
+//! Rewrites changes of shadow tables as changes of their virtual tables.
+
+use std::collections::{HashMap, HashSet};
+
+use maniac_changeset::{Change, TableHeader, Target};
+
+use crate::error::Result;
+use crate::spool::Spool;
+
+/// The treatment of a shadow table's changes.
+pub enum ShadowRule {
+    Dropped,
+    /// The changes become changes of the named virtual table.
+    Documents(String),
+    /// The changes are to FTS5 settings. The merge keeps them, except for the format version.
+    Settings,
+}
+
+/// The changes and rows that replace those of shadow tables.
+#[derive(Default)]
+pub struct Replacements {
+    pub rules: HashMap<String, ShadowRule>,
+    pub base_to_theirs: Vec<u8>,
+    pub base_to_ours: Vec<u8>,
+    pub whole: Vec<u8>,
+    /// The indexes of the lineages of full-text tables that are merged by document.
+    pub documents: HashSet<usize>,
+    /// The subset of `documents` whose rowids are another table's keys.
+    pub keyed: HashSet<usize>,
+}
+
+impl Replacements {
+    pub fn is_document(&self, lineage: usize) -> bool {
+        self.documents.contains(&lineage)
+    }
+
+    /// Applies the rules to a changeset, and appends the changes that replace those that they drop.
+    pub fn rewritten(&self, changeset: Spool, added: &[u8]) -> Result<Spool> {
+        let mut out = rewritten(changeset, &self.rules)?;
+        out.extend(added)?;
+        Ok(out)
+    }
+}
+
+/// Applies the rules to the changes of shadow tables. Other changes are copied.
+pub fn rewritten(changeset: Spool, rules: &HashMap<String, ShadowRule>) -> Result<Spool> {
+    if rules.is_empty() {
+        return Ok(changeset);
+    }
+    changeset.rewritten(&mut |out, header, change| match rules.get(&Target::of(&header).table.to_ascii_lowercase()) {
+        None => out.push(&header, &change),
+        Some(ShadowRule::Documents(name)) => out.push(&TableHeader { name, key: header.key }, &change),
+        Some(ShadowRule::Settings) if !is_version(&change) => out.push(&header, &change),
+        Some(ShadowRule::Settings | ShadowRule::Dropped) => {}
+    })
+}
+
+fn is_version(change: &Change<'_>) -> bool {
+    change.keyed().values().next().flatten().is_some_and(|key| key.as_str() == Some("version"))
+}

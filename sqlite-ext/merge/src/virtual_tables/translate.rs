@@ -1,0 +1,98 @@
+//! Translates changes of shadow tables, so that they apply to a database that has since diverged.
+
+use std::collections::HashMap;
+
+use maniac_changeset::{Op, Target};
+use maniac_sqlite_format::{ModuleCall, Schema};
+
+use super::content::{Content, virtual_tables};
+use super::index_step::{Index, IndexStep};
+use super::replaced::{ShadowRule, rewritten};
+use crate::error::Result;
+use crate::spool::{Spool, each};
+
+/// A changeset as it can be applied to a database with virtual tables.
+pub struct Translated {
+    /// The changeset, with changes of full-text tables in place of those of their shadow tables.
+    pub changeset: Spool,
+    /// The steps to run for virtual tables after the changeset is applied.
+    pub indexes: Vec<Index>,
+    /// The virtual tables whose changes could not be translated.
+    pub raw: Vec<ShadowChanges>,
+}
+
+/// A virtual table whose shadow tables a changeset writes directly. These changes are consistent
+/// only if all of them apply.
+pub struct ShadowChanges {
+    /// The name of the virtual table.
+    pub table: String,
+    /// The name of its module, in lower case.
+    pub module: String,
+    /// The names of the shadow tables, in lower case.
+    pub storage: Vec<String>,
+    /// The external content table and its rowid column, if any.
+    pub content: Option<(String, String)>,
+    /// True if applying the changeset may assign other rowids than the shadow rows refer to.
+    pub is_renumbered: bool,
+}
+
+/// Translates a changeset for a database with this schema.
+///
+/// # Errors
+/// Fails if the changeset is malformed.
+pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated> {
+    let changes = Spool::in_memory(changeset)?;
+    let touched = changes.tables();
+    let (mut rules, mut indexes, mut raw) = (HashMap::new(), Vec::new(), Vec::new());
+    for table in virtual_tables(schema).into_values().filter(|table| table.known) {
+        let storage = || table.storage.iter().map(|table| table.name.to_ascii_lowercase());
+        if !storage().any(|name| touched.contains(&name)) {
+            continue;
+        }
+        let name = &table.table.name;
+        let mut then = |step| indexes.push(Index { table: name.clone(), step });
+        if !matches!(table.content, Content::Documents { .. }) {
+            then(IndexStep::Reread);
+            let module = ModuleCall::parse(&table.table.sql).map(|call| call.module).unwrap_or_default();
+            let content = match &table.content {
+                Content::External { table, rowid } => {
+                    Some((table.clone(), rowid.clone().unwrap_or_else(|| "rowid".into())))
+                }
+                _ => None,
+            };
+            let has_rows = content.as_ref().is_some_and(|(table, _)| touched.contains(&table.to_ascii_lowercase()));
+            let mut is_renumbered = has_rows && table.has_loose_rowids(schema);
+            for storage in table.storage_with_hidden_rowids() {
+                is_renumbered |= inserts_into(changeset, &storage.name)?;
+            }
+            raw.push(ShadowChanges {
+                table: name.clone(),
+                module,
+                storage: storage().collect(),
+                content,
+                is_renumbered,
+            });
+            continue;
+        }
+        rules.extend(storage().map(|name| (name, ShadowRule::Dropped)));
+        if let Some(content) = table.shadow("content") {
+            rules.insert(content.name.to_ascii_lowercase(), ShadowRule::Documents(name.clone()));
+        }
+        if let Some(settings) = table.shadow("config") {
+            let settings = settings.name.to_ascii_lowercase();
+            if touched.contains(&settings) {
+                then(IndexStep::Configure);
+            }
+            rules.insert(settings, ShadowRule::Settings);
+        }
+    }
+    Ok(Translated { changeset: rewritten(changes, &rules)?, indexes, raw })
+}
+
+fn inserts_into(changeset: &[u8], table: &str) -> Result<bool> {
+    let mut found = false;
+    each(changeset, |header, change| {
+        found |= change.op == Op::Insert && Target::of(&header).table.eq_ignore_ascii_case(table);
+    })?;
+    Ok(found)
+}
