@@ -8,14 +8,14 @@ use std::time::Duration;
 use maniac_base::{Kind, duration, size};
 use serde::Deserialize;
 
+use crate::context::options_text;
 use crate::context::{Context, Session, is_url, link_target, read_key};
+use crate::database::file_pattern::FilePattern;
+use crate::database::settings::DatabaseSettings;
 use crate::failure::{Failure, Result, at_path};
-use crate::file_pattern::FilePattern;
 use crate::mirror::{self, MirrorSettings};
 use crate::monitoring::{DashboardConfig, location};
-use crate::publish::PublishConfig;
-use crate::service::Service;
-use crate::transfer::options_text;
+use crate::serve::publisher::PublishConfig;
 
 /// Everything that one process serves.
 #[derive(Clone, Default, Deserialize)]
@@ -25,7 +25,7 @@ pub struct Config {
     #[serde(skip)]
     pub path: Option<PathBuf>,
     #[serde(default)]
-    pub database: Vec<Service>,
+    pub database: Vec<DatabaseSettings>,
     #[serde(default)]
     pub mirror: Vec<MirrorSettings>,
     pub dashboard: Option<DashboardConfig>,
@@ -50,8 +50,8 @@ fn interval<'de, D: serde::Deserializer<'de>>(input: D) -> std::result::Result<D
 
 impl Config {
     /// Returns the configuration of a command that runs one database, and exits on a lasting error.
-    pub fn of(service: Service) -> Config {
-        Config { database: vec![Service { is_alone: true, ..service }], ..Config::default() }
+    pub fn of(service: DatabaseSettings) -> Config {
+        Config { database: vec![DatabaseSettings { is_alone: true, ..service }], ..Config::default() }
     }
 
     pub fn read(path: &Path) -> Result<Config> {
@@ -132,7 +132,7 @@ impl Config {
 }
 
 fn resolve_database(
-    service: &mut Service,
+    service: &mut DatabaseSettings,
     directory: &Path,
     stores: &mut HashSet<String>,
 ) -> std::result::Result<(), String> {
@@ -159,14 +159,18 @@ fn resolve_database(
     let is_retention = |text: &str| text.parse::<u64>().is_ok() || duration::parse(text).is_some();
     let is_size = |text: &str| text.eq_ignore_ascii_case("default") || size::parse(text).is_ok();
     let problem = match &*service {
-        Service { file: None, store: None, .. } => "needs `file`, a plain SQLite file, or `store`",
-        Service { file: Some(_), cluster: Some(_), .. } => "cannot both follow a `file` and belong to a `cluster`",
-        Service { remote: None, remote_options: Some(_), .. } => "has `remote_options`, but no `remote`",
-        Service { remote: Some(url), .. } if !is_url(url) => "needs a `remote` such as \"s3://bucket/prefix\"",
-        Service { retention: Some(text), .. } if !is_retention(text.trim()) => {
+        DatabaseSettings { file: None, store: None, .. } => "needs `file`, a plain SQLite file, or `store`",
+        DatabaseSettings { file: Some(_), cluster: Some(_), .. } => {
+            "cannot both follow a `file` and belong to a `cluster`"
+        }
+        DatabaseSettings { remote: None, remote_options: Some(_), .. } => "has `remote_options`, but no `remote`",
+        DatabaseSettings { remote: Some(url), .. } if !is_url(url) => "needs a `remote` such as \"s3://bucket/prefix\"",
+        DatabaseSettings { retention: Some(text), .. } if !is_retention(text.trim()) => {
             "needs a `retention` such as \"30 days\""
         }
-        Service { max_size: Some(text), .. } if !is_size(text.trim()) => "needs a `max_size` such as \"50 GB\"",
+        DatabaseSettings { max_size: Some(text), .. } if !is_size(text.trim()) => {
+            "needs a `max_size` such as \"50 GB\""
+        }
         _ if !stores.insert(location(&service.directory().map_err(|failure| failure.message)?)) => {
             "has the same store as an earlier one"
         }

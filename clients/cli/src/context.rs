@@ -344,3 +344,19 @@ fn to_json(value: ValueRef<'_>) -> Value {
     maniac_base::push_json(&mut text, &value);
     parsed(text.into())
 }
+
+/// Returns options as the text that SQL functions take.
+pub fn options_text(options: Option<&JsonObject>) -> Option<String> {
+    options.map(|options| Value::from(options.clone()).to_string())
+}
+
+/// Returns the version that a session reads. Fails before the first transaction, because an empty
+/// file would pass for a copy of the database.
+pub fn committed_version(session: &Session, source: &str) -> Result<Value> {
+    let message = format!(
+        "{source} has no transaction up to this version. The first copy of a large file is version 2: \
+         choose a later version, or wait for the first backup to finish"
+    );
+    let version = session.head()?;
+    if version == 0 { Err(Failure::new(Kind::NotFound, message)) } else { Ok(version.into()) }
+}

@@ -1,49 +1,24 @@
 //! The `maniac` command. Each subcommand calls the SQL functions of the SQLite extension.
 
-mod advice;
-mod application;
 mod args;
-mod bucket_note;
-mod cluster;
+mod commands;
 mod config;
-mod conflicts;
 mod context;
-mod database_service;
-mod diff;
-mod diff_view;
-mod erase;
+mod database;
+mod executable;
 mod extensions;
 mod failure;
-mod file_pattern;
-mod history;
-mod journal_mode;
 mod link;
-mod log;
-mod maintenance;
-mod merge;
-mod migrate;
 mod mirror;
 mod monitoring;
 mod output;
-mod ownership;
 mod publish;
-mod rebuild;
-mod restore;
 mod run;
 mod serve;
-mod service;
-mod service_log;
 mod signals;
-mod staging;
 mod stop;
-mod supervisor;
-mod sync;
-mod takeover;
-mod terminal;
 #[cfg(test)]
 mod tests;
-mod transfer;
-mod undo;
 mod verify;
 
 use std::io::Write;
@@ -52,7 +27,9 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 
 use crate::args::{Args, Command};
+use crate::commands::{cluster, diff, erase, history, log, maintenance, merge, migrate, restore, sync, transfer};
 use crate::context::Context;
+use crate::database::rebuild;
 use crate::failure::{Failure, FailureKind, Result};
 use crate::output::Output;
 

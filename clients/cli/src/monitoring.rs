@@ -8,13 +8,15 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use maniac_base::Kind;
 use maniac_http::{ListenOptions, Request, Response, Server};
 use maniac_monitor::{DEFAULT_PORT, Observer, Query, StoreReader};
+use maniac_monitor::{StoreStatus, store_problems};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sqlite_maniac::Database;
 
 use crate::context::{Context, Session};
 use crate::failure::{Failure, Result};
-use crate::service_log::log;
+use crate::output::service_log::log;
+use crate::signals;
 
 type Rows = std::result::Result<Vec<Value>, maniac_monitor::Failure>;
 
@@ -210,4 +212,19 @@ impl From<Failure> for maniac_monitor::Failure {
     fn from(Failure { kind, message }: Failure) -> maniac_monitor::Failure {
         maniac_monitor::Failure { kind: kind.name().to_owned(), message }
     }
+}
+
+/// Reads the tables that describe a store. Fails only if the store itself cannot be read.
+pub fn describe(session: &Session, directory: &Path) -> Result<StoreStatus> {
+    let status = StoreStatus::read(&SessionTables { session, directory });
+    signals::check()?;
+    match &status.failure {
+        Some(failure) if status.store.is_null() => Err(Failure::new(failure.kind.clone(), &failure.message)),
+        _ => Ok(status),
+    }
+}
+
+/// Returns the messages of a store's current errors.
+pub fn problems(status: &StoreStatus) -> Vec<String> {
+    store_problems(status).into_iter().map(|problem| problem.summary).collect()
 }

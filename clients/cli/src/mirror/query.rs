@@ -16,8 +16,8 @@ use super::progress::with_progress;
 use crate::args::Query;
 use crate::context::{Context, Session, source_name, utf8};
 use crate::failure::{Failure, FailureKind, Result};
+use crate::output::service_log::log;
 use crate::output::text;
-use crate::service_log::log;
 
 pub fn run(context: &Context, args: &Query) -> Result {
     let format = match (args.csv, args.parquet, context.output.json) {

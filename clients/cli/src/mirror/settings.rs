@@ -13,8 +13,8 @@ use super::files::{default_name, resolved};
 use super::quack::Quack;
 use crate::args::JsonObject;
 use crate::context::{is_url, source_name};
+use crate::database::settings::DatabaseSettings;
 use crate::monitoring::DashboardConfig;
-use crate::service::Service;
 
 type Checked<T = ()> = Result<T, String>;
 
@@ -47,7 +47,7 @@ pub struct MirrorSettings {
 }
 
 /// Makes relative paths start at `directory`, and checks the settings.
-pub fn resolve(mirrors: &mut [MirrorSettings], directory: &Path, databases: &[Service]) -> Checked {
+pub fn resolve(mirrors: &mut [MirrorSettings], directory: &Path, databases: &[DatabaseSettings]) -> Checked {
     let mut used = HashSet::new();
     for (number, mirror) in (1..).zip(mirrors) {
         let locate = |problem| format!("[[mirror]] number {number}: {problem}");
@@ -80,7 +80,7 @@ impl MirrorSettings {
         !is_url(&self.store.to_string_lossy())
     }
 
-    fn resolve(&mut self, databases: &[Service]) -> Checked {
+    fn resolve(&mut self, databases: &[DatabaseSettings]) -> Checked {
         if self.file.is_some() != self.store.as_os_str().is_empty() {
             return Err("give either `file`, a plain SQLite file, or `store`".into());
         }
@@ -118,7 +118,7 @@ impl MirrorSettings {
     }
 
     /// Returns the settings of the mirror's source, if `database` serves it.
-    fn source_in(&self, database: &Service) -> Option<Service> {
+    fn source_in(&self, database: &DatabaseSettings) -> Option<DatabaseSettings> {
         let path = self.file.as_ref().unwrap_or(&self.store);
         let Some(pattern) = &database.pattern else {
             let is_named = database.file.iter().chain(&database.directory()).any(|own| resolved(own) == *path);

@@ -4,16 +4,15 @@
 
 #![cfg_attr(not(any(feature = "kafka", feature = "nats")), allow(dead_code, reason = "only brokers use some items"))]
 
-mod destination;
+pub mod destination;
 mod file;
 #[cfg(feature = "kafka")]
 mod kafka;
 #[cfg(feature = "nats")]
 mod nats;
 mod position_file;
-mod progress;
-mod publisher;
-mod service;
+pub mod progress;
+pub mod publisher;
 mod sink;
 #[cfg(test)]
 mod tests;
@@ -23,7 +22,6 @@ use serde_json::json;
 use self::destination::Destination;
 use self::progress::{Counters, Progress};
 use self::publisher::Publisher;
-pub use self::service::{PublishConfig, PublishService};
 use crate::args::Publish;
 use crate::context::Context;
 use crate::failure::Result;

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::service_log::log;
+use crate::output::service_log::log;
 
 #[derive(Clone, Default)]
 pub struct Counters {

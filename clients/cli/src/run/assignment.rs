@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::args::Run;
 use crate::config::Config;
+use crate::database::settings::DatabaseSettings;
 use crate::failure::{Failure, FailureKind, Result, at_path};
-use crate::service::Service;
 
 /// Completes the command's arguments, which the worker has too.
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -42,12 +42,12 @@ impl Assignment {
         if let Some(text) = &self.text {
             return Config::parse(&args.file, text);
         }
-        let service = Service {
+        let service = DatabaseSettings {
             file: Some(args.file.clone()),
             remote: args.remote.clone(),
             remote_options: args.options.clone(),
             retention: args.retention.clone(),
-            ..Service::default()
+            ..DatabaseSettings::default()
         };
         let mut config = Config { database: vec![service], ..Config::default() };
         config.resolve("".as_ref()).map_err(|problem| Failure::new(Kind::Input, problem))?;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::context::{Context, Session};
+use crate::database::ownership::{Lease, Ownership};
 use crate::failure::{Failure, Result};
-use crate::ownership::{Lease, Ownership};
 use crate::signals;
 
 /// The leases that any worker has asked for.

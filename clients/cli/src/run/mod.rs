@@ -8,14 +8,16 @@
 //! The parent opens no store, so no failure of a store can end it. See
 //! docs/design/services.md#running-an-application.
 
+pub mod application;
 mod assignment;
 mod leases;
 mod parent;
 mod ports;
+pub mod takeover;
 mod worker;
 mod worker_process;
 
-use crate::application::run_as_init;
+use self::application::run_as_init;
 use crate::args::Run;
 use crate::context::Context;
 use crate::failure::Result;

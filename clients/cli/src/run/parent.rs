@@ -6,17 +6,17 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{Backoff, Kind};
 
+use super::application::{Application, check_program};
 use super::assignment::Assignment;
 use super::leases::Leases;
 use super::ports::{DashboardProxy, check_ports};
 use super::worker_process::{Event, WorkerProcess};
-use crate::application::{Application, check_program};
 use crate::args::Run;
 use crate::config::Config;
 use crate::context::{Context, Session};
 use crate::failure::{Failure, Result};
 use crate::link::ToWorker;
-use crate::service_log::{ProblemLog, log};
+use crate::output::service_log::{ProblemLog, log};
 use crate::signals;
 
 const STOP_INTERVAL: Duration = Duration::from_millis(50);

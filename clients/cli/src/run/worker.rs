@@ -12,15 +12,15 @@ use serde_json::{Value, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 
 use super::assignment::Assignment;
+use super::takeover::Takeover;
 use crate::args::Run;
 use crate::config::Config;
 use crate::context::{Context, Session};
-use crate::database_service::DatabaseService;
+use crate::database::rebuild::RebuildOptions;
 use crate::failure::{Failure, INTERRUPTED, Result};
 use crate::link::{Link, PARENT, ToParent, ToWorker};
-use crate::rebuild::RebuildOptions;
+use crate::serve::database::DatabaseService;
 use crate::stop::Stop;
-use crate::takeover::Takeover;
 use crate::{serve, signals};
 
 /// Reports its outcome to the parent, whose link is the standard input.

@@ -15,7 +15,7 @@ use signal_hook::consts::SIGKILL;
 
 use super::assignment::Assignment;
 use super::leases::Leases;
-use crate::application::own_command;
+use crate::executable::own_command;
 use crate::failure::{Failure, Result};
 use crate::link::{Link, ToParent};
 use crate::stop::Stop;

@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use crate::args::Verify;
 use crate::config::Config;
 use crate::context::{Context, Session, source_name, utf8};
+use crate::database::ownership::verify_bucket;
+use crate::database::settings::DatabaseSettings;
 use crate::failure::{Failure, FailureKind, Result};
-use crate::maintenance::describe;
 use crate::mirror::{self, Mirror, MirrorSettings, literal};
+use crate::monitoring::describe;
 use crate::output::text;
-use crate::ownership::verify_bucket;
-use crate::service::Service;
 use crate::signals;
 
 /// The results of one verification. A failed check does not prevent the others.
@@ -52,8 +52,8 @@ pub fn run(context: &Context, args: &Verify) -> Result {
 }
 
 /// Returns the databases of a configuration, with the files that its patterns match now.
-pub fn databases(config: &Config) -> Vec<Result<Service>> {
-    let expand = |service: &Service| match &service.pattern {
+pub fn databases(config: &Config) -> Vec<Result<DatabaseSettings>> {
+    let expand = |service: &DatabaseSettings| match &service.pattern {
         Some(pattern) => Vec::from_iter(pattern.list().into_iter().map(|file| Ok(service.for_match(&file?)))),
         None => vec![Ok(service.clone())],
     };

@@ -1,0 +1,84 @@
+//! Checks a store in a child process, because an unreadable page ends the process that maps it.
+
+use std::io::{self, Write};
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use maniac_base::Kind;
+use maniac_disk::threads;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::args::JsonObject;
+use crate::context::{Context, Session, utf8};
+use crate::executable::own_command;
+use crate::failure::{Failure, Result};
+use crate::output::text;
+use crate::signals;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The newest version of a store, and the name and version of each branch and tag.
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub struct Inventory {
+    pub version: u64,
+    pub branches: Vec<(String, u64)>,
+    pub tags: Vec<(String, u64)>,
+}
+
+/// The findings about one store.
+pub struct Inspection {
+    /// `None` if the store cannot be opened.
+    pub inventory: Option<Inventory>,
+    pub corruption: Option<String>,
+}
+
+impl Inspection {
+    pub fn of(context: &Context, store: &Path) -> Result<Inspection> {
+        let mut command = own_command();
+        if let Some(path) = &context.keyfile {
+            command.arg("--keyfile").arg(path);
+        }
+        command.args(["inspect", "--"]).arg(store).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = command.spawn()?;
+        let output = child.stdout.take().expect("it is a pipe");
+        let reader = threads::spawn("maniac-inspect", || io::read_to_string(output));
+        while reader.as_ref().is_ok_and(|reader| !reader.is_finished()) && signals::sleep(POLL_INTERVAL).is_ok() {}
+        let status = child.kill().and_then(|()| child.wait())?;
+        signals::check()?;
+        let output = reader?.join().unwrap_or_else(|_| Ok(String::new()))?;
+        let (first, second) = output.split_once('\n').unwrap_or_default();
+        let corruption = match status.signal() {
+            Some(libc::SIGBUS) => Some("a page cannot be read".to_owned()),
+            _ => serde_json::from_str(second).map_err(|_| {
+                Failure::new(Kind::Unavailable, format!("the check of {} has ended with {status}", store.display()))
+            })?,
+        };
+        Ok(Inspection { inventory: serde_json::from_str(first).ok(), corruption })
+    }
+}
+
+/// Prints the inventory and then the first corruption, each as a line of JSON.
+pub fn inspect(context: &Context, store: &Path) -> Result {
+    const INVENTORY: &str = "SELECT json_object('version', latest_version, \
+        'branches', json((SELECT json_group_array(json_array(name, head_version)) FROM maniac_branches WHERE name != 'main')), \
+        'tags', json((SELECT json_group_array(json_array(name, version)) FROM maniac_tags))) FROM maniac_store";
+    let inventory = || Session::new(context.database(store).read(None, None)?).json(INVENTORY, []);
+    writeln!(io::stdout(), "{}", inventory().unwrap_or_default())?;
+    let check = || Session::without_store(context)?.records("SELECT * FROM maniac_fsck(?)", [utf8(store)?]);
+    let corruption = match check() {
+        Ok(issues) => {
+            let describe = |issue: &JsonObject| format!("{}: {}", text(&issue["file"]), text(&issue["problem"]));
+            // A new store would not correct a limit, a permission or a newer format.
+            let is_corrupt = |issue: &JsonObject| issue["kind"] == Kind::Corrupt.codes().name;
+            issues.first().filter(|_| issues.iter().all(is_corrupt)).map(describe)
+        }
+        Err(failure) => {
+            let has_lost_log = store.join("log").read_dir().is_ok_and(|mut files| files.next().is_none());
+            (failure.is(Kind::Corrupt) || has_lost_log).then_some(failure.message)
+        }
+    };
+    Ok(writeln!(io::stdout(), "{}", json!(corruption))?)
+}

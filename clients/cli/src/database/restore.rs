@@ -1,0 +1,247 @@
+//! Makes a store or a plain file from a bucket or a backup, for `maniac restore` and the services.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use maniac_base::Kind;
+use maniac_disk::Disk;
+use maniac_disk::os::{Os, hand_over};
+use serde_json::Value;
+
+use super::staging::{STORE, Staging};
+use crate::args::{Restore, Selection};
+use crate::context::{Context, Session, utf8};
+use crate::context::{committed_version, options_text};
+use crate::failure::{Failure, Result, at_path};
+use crate::output::service_log::log;
+
+/// Restores a plain file from a bucket, and makes `store` able to continue the bucket's history.
+/// Without `at`, it fails with `NotFound` only if the prefix is known to have no transaction.
+pub fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<Value> {
+    let bucket = Bucket { context, args };
+    let has_store = store.read_dir().map_or(store.exists(), |mut entries| entries.next().is_some());
+    let info = |message: &str| log(context, "info", &store.display().to_string(), message);
+    let comparison = match has_store.then(|| bucket.compare(store)).transpose() {
+        // An earlier version may be intact.
+        Err(failure) if args.at.is_some() && failure.is(Kind::Corrupt) => Some("equal".into()),
+        comparison => comparison.map_err(not_empty)?,
+    };
+    let with_new_store = || match &args.at {
+        Some(at) => bucket.restore_version(Some(at), Some(store)),
+        None => bucket.restore_with_store(store),
+    };
+    let version = match comparison.as_ref().and_then(Value::as_str) {
+        None => with_new_store(),
+        Some("equal" | "ahead") if args.at.is_some() => bucket.restore_version(args.at.as_deref(), None),
+        Some("equal") if bucket.is_drill() => bucket.restore_version(None, None),
+        Some("equal") => restore_from_store(context, store, &args.target),
+        Some("ahead") => {
+            info("it has commits that the bucket lacks, so the file is restored from it");
+            restore_from_store(context, store, &args.target)
+        }
+        Some("behind") if capture_state(context, store)?.is_none_or(|state| state == "stopped") => {
+            info("the bucket has all its commits and newer ones, so it is replaced");
+            with_new_store()
+        }
+        Some("behind") => {
+            let message = format!("{} is older than the bucket, and in use: stop its capture", store.display());
+            Err(Failure::new(Kind::Busy, message))
+        }
+        _ => {
+            let (store, url, file) = (store.display(), &args.source, args.target.display());
+            let message = format!(
+                "{store} has commits that {url} lacks, and does not continue that history. To restore from the \
+                     bucket, move the store away. To restore from the store, run `maniac restore {store} {file}`"
+            );
+            Err(Failure::new(Kind::Exists, message))
+        }
+    }?;
+    discard_staging(&args.target, store);
+    Ok(version)
+}
+
+/// Writes a lost file from the newest version of its own store.
+pub fn restore_from_store(context: &Context, store: &Path, target: &Path) -> Result<Value> {
+    let file = StagedFile::begin(context, target)?;
+    let version = file.export(store, None, utf8(store)?)?;
+    file.publish()?;
+    if capture_state(context, store)?.is_some_and(|state| state == "stopped") {
+        assign(context, store, target)?;
+    }
+    Ok(version)
+}
+
+/// Like `restore_from_store`, but also makes a store follow the file that has followed none.
+pub fn restore_and_follow(context: &Context, store: &Path, target: &Path) -> Result {
+    if capture_state(context, store)?.is_some() {
+        return restore_from_store(context, store, target).map(drop);
+    }
+    let file = StagedFile::begin(context, target)?;
+    file.export(store, None, utf8(store)?)?;
+    assign(context, store, &file.path)?;
+    file.publish()?;
+    assign(context, store, target)
+}
+
+/// Downloads the newest version beside the store `args.target`, and leaves that unchanged.
+pub fn stage_store(context: &Context, args: &Restore) -> Result<Staging> {
+    Bucket { context, args }.stage_newest(&args.target)
+}
+
+/// The bucket of a restore.
+pub struct Bucket<'a> {
+    pub context: &'a Context,
+    pub args: &'a Restore,
+}
+
+impl Bucket<'_> {
+    /// Returns true if the bucket's content must be checked, so that no local copy can stand in.
+    fn is_drill(&self) -> bool {
+        self.args.options.as_ref().is_some_and(|options| options.contains_key("integrity_check"))
+    }
+
+    pub fn download(&self, directory: &Path, at: Option<&str>) -> Result<Value> {
+        let parameters = (&self.args.source, utf8(directory)?, at, options_text(self.args.options.as_ref()));
+        Session::without_store(self.context)?.value("SELECT maniac_restore(?, ?, ?, ?)", parameters)
+    }
+
+    fn compare(&self, store: &Path) -> Result<Value> {
+        let branch =
+            self.context.database(store).read(None, None).map_err(Failure::from).map_err(|failure| Failure {
+                message: format!("{}. To restore without {}, move it away", failure.message, store.display()),
+                ..failure
+            })?;
+        let parameters = (&self.args.source, options_text(self.args.options.as_ref()));
+        Session::new(branch).value("SELECT _maniac_remote_compare(?, ?)", parameters)
+    }
+
+    /// Downloads the newest version beside `store`, unless an earlier attempt has.
+    fn stage_newest(&self, store: &Path) -> Result<Staging> {
+        let staging = Staging::open(store).map_err(not_empty)?;
+        let staged = staging.path(STORE);
+        if staged.exists() {
+            match self.compare(&staged) {
+                Ok(comparison) if comparison == "equal" && !self.is_drill() => return Ok(staging),
+                Err(failure) if failure.is(Kind::Unavailable) || failure.is(Kind::Interrupted) => return Err(failure),
+                _ => staging.remove_store()?,
+            }
+        }
+        self.download(&staged, None)?;
+        Ok(staging)
+    }
+
+    /// Restores the newest version to the file and to `store`, which it replaces.
+    fn restore_with_store(&self, store: &Path) -> Result<Value> {
+        let file = StagedFile::begin(self.context, &self.args.target)?;
+        let staging = self.stage_newest(store)?;
+        let version = file.export(&staging.path(STORE), None, &self.args.source)?;
+        file.publish_with(&staging, store).map(|()| version)
+    }
+
+    /// Restores a version to the file. `new_store` gets the newest version, on top of which a
+    /// capture will record the file.
+    fn restore_version(&self, at: Option<&str>, new_store: Option<&Path>) -> Result<Value> {
+        let file = StagedFile::begin(self.context, &self.args.target)?;
+        let download = file.staging.path(STORE);
+        file.staging.remove_store()?;
+        self.download(&download, at)?;
+        let version = file.export(&download, None, &self.args.source);
+        let version = file.staging.remove_store().and(version)?;
+        match new_store.map(|store| (store, self.stage_newest(store))) {
+            Some((store, Ok(staging))) => file.publish_with(&staging, store)?,
+            // Beside an older store, the file would pass for a stale copy.
+            Some((store, Err(failure))) if failure.is(Kind::Interrupted) || store.join("log").exists() => {
+                return Err(failure);
+            }
+            Some((store, Err(failure))) => {
+                let message = format!("it was not restored, so the file cannot continue in this prefix: {failure}");
+                log(self.context, "warning", &store.display().to_string(), &message);
+                file.publish()?;
+            }
+            None => file.publish()?,
+        }
+        Ok(version)
+    }
+}
+
+/// A plain file that gets its name once it is complete.
+pub struct StagedFile<'a> {
+    context: &'a Context,
+    target: &'a Path,
+    path: PathBuf,
+    staging: Staging,
+}
+
+impl<'a> StagedFile<'a> {
+    pub fn begin(context: &'a Context, target: &'a Path) -> Result<StagedFile<'a>> {
+        for suffix in ["-wal", "-shm", "-journal"] {
+            let leftover = format!("{}{suffix}", utf8(target)?);
+            if Path::new(&leftover).exists() {
+                let message =
+                    format!("{leftover} would corrupt the restored file: stop the application, and move it away");
+                return Err(Failure::new(Kind::Exists, message));
+            }
+        }
+        let staging = Staging::open(target).map_err(not_empty)?;
+        Ok(StagedFile { context, target, path: staging.path("file"), staging })
+    }
+
+    /// Writes a version of `store`, and returns its number. Errors name `source`.
+    pub fn export(&self, store: &Path, at: Option<String>, source: &str) -> Result<Value> {
+        let selection = Selection { branch: None, at };
+        let session = Session::for_copying(&self.context.database(store), &selection);
+        let session = if selection.at.is_some() { session? } else { session.map_err(not_empty)? };
+        let version = committed_version(&session, source)?;
+        session.value("SELECT maniac_export(?)", [utf8(&self.path)?]).map_err(not_empty)?;
+        Ok(version)
+    }
+
+    pub fn publish(&self) -> Result {
+        // Unlike a rename, a link does not replace a file that an application has just created.
+        let linked = fs::hard_link(&self.path, self.target).and_then(|()| sync_parent(self.target));
+        linked.map_err(at_path(self.target)).map_err(not_empty)
+    }
+
+    /// The store is marked as following before it gets its name, which is before the file does.
+    fn publish_with(&self, staging: &Staging, store: &Path) -> Result {
+        let staged = staging.path(STORE);
+        assign(self.context, &staged, &self.path)?;
+        let handed_over = Os.stat(&self.path).and_then(|file| hand_over(&staged, file.access));
+        handed_over.map_err(at_path(store)).map_err(not_empty)?;
+        if store.exists() {
+            rename(store, &staging.path("replaced"))?;
+        }
+        rename(&staged, store)?;
+        self.publish()?;
+        assign(self.context, store, self.target)
+    }
+}
+
+/// Keeps a missing local file from passing for an empty bucket, on which a container starts empty.
+fn not_empty(failure: Failure) -> Failure {
+    if failure.is(Kind::NotFound) { Failure::new(Kind::Unavailable, failure.message) } else { failure }
+}
+
+pub fn discard_staging(file: &Path, store: &Path) {
+    [file, store].into_iter().for_each(Staging::discard);
+}
+
+pub fn sync_parent(path: &Path) -> std::io::Result<()> {
+    File::open(path.with_file_name("."))?.sync_all()
+}
+
+pub fn rename(from: &Path, to: &Path) -> Result {
+    fs::rename(from, to).and_then(|()| sync_parent(to)).map_err(at_path(from)).map_err(not_empty)
+}
+
+/// Returns `None` if the store follows no file.
+fn capture_state(context: &Context, store: &Path) -> Result<Option<String>> {
+    let read = || context.read_store(store)?.value("SELECT max(state) FROM maniac_capture", []);
+    Ok(read().map_err(not_empty)?.as_str().map(str::to_owned))
+}
+
+/// Makes a store follow the file that was exported from it, without comparing the two.
+pub fn assign(context: &Context, store: &Path, file: &Path) -> Result {
+    let session = context.open_store(store).map_err(not_empty)?;
+    session.value("SELECT maniac_follow(?, 'replace later')", [utf8(file)?]).map(drop).map_err(not_empty)
+}

@@ -1,0 +1,101 @@
+//! Prints the rows of `maniac_conflicts` for a person.
+//!
+//! ```text
+//! ticket.updated_at changed again by version 3
+//!   ticket id=2  updated_at: ours "2026-05-03", theirs "2026-05-01"
+//! ```
+
+use serde_json::Value;
+
+use super::diff_view::abbreviate;
+use super::terminal::{Span, Style, Terminal};
+use crate::args::JsonObject;
+use crate::context::{Context, Session};
+use crate::failure::{Failure, FailureKind, Result};
+
+/// A refusal prints this many conflicts. Resolved ones are all printed, because they lose values.
+const MAX_UNRESOLVED: usize = 12;
+const VALUE_WIDTH: usize = 40;
+
+/// The conflicts of a connection's last merge.
+pub struct Conflicts(pub Vec<JsonObject>);
+
+impl Conflicts {
+    pub fn read(session: &Session) -> Result<Conflicts> {
+        session.records("SELECT * FROM maniac_conflicts", []).map(Conflicts)
+    }
+
+    /// Returns the advised rules with their targets.
+    pub fn rules(&self) -> impl Iterator<Item = (String, String)> {
+        let lists =
+            self.0.iter().filter_map(|conflict| serde_json::from_str::<Vec<String>>(conflict["rules"].as_str()?).ok());
+        lists.flatten().filter_map(|rule| rule.split_once('=').map(|(target, rule)| (target.into(), rule.into())))
+    }
+
+    pub fn print(&self, heading: Option<&str>, are_resolved: bool) -> Result {
+        let (mut terminal, mut last, max) =
+            (Terminal::new(), None, if are_resolved { usize::MAX } else { MAX_UNRESOLVED });
+        if let Some(heading) = heading.filter(|_| !self.0.is_empty()) {
+            terminal.line(0, [])?;
+            terminal.paragraph(0, Style::Plain, heading)?;
+        }
+        for conflict in self.0.iter().take(max) {
+            let reason = conflict["reason"].as_str().or(conflict["kind"].as_str());
+            if std::mem::replace(&mut last, reason) != reason {
+                terminal.paragraph(0, Style::Bold, reason.unwrap_or_default())?;
+            }
+            // The reason of a schema conflict names its object.
+            if conflict["table_name"] != "sqlite_schema" {
+                terminal.line(4, describe(conflict, are_resolved))?;
+            }
+        }
+        if self.0.len() > max {
+            terminal.paragraph(0, Style::Bold, &format!("... and {} more; --json lists all", self.0.len() - max))?;
+        }
+        terminal.flush()
+    }
+}
+
+/// Returns the table, the key and the columns that differ.
+fn describe(conflict: &JsonObject, is_resolved: bool) -> Vec<Span> {
+    let [key, ours, theirs] =
+        ["key", "current", "new"].map(|name| serde_json::from_str::<JsonObject>(conflict[name].as_str()?).ok());
+    let (key, show) = (key.unwrap_or_default(), |value: &Value| abbreviate(value, 0, VALUE_WIDTH));
+    let mut spans = vec![format!("  {}", conflict["table_name"].as_str().unwrap_or_default())];
+    spans.extend(key.iter().map(|(name, value)| format!(" {name}={}", show(value))));
+    if let (Some(ours), Some(theirs)) = (&ours, &theirs) {
+        let mut shared = Vec::from_iter(ours.iter().filter_map(|(name, here)| Some((name, here, theirs.get(name)?))));
+        let differs = shared.iter().any(|(_, here, there)| here != there);
+        shared.retain(|(name, here, there)| here != there || !differs && !key.contains_key(*name));
+        for (name, here, there) in shared {
+            spans.extend([format!("  {name}: ours {},", show(here)), format!(" theirs {}", show(there))]);
+        }
+    } else if let Some(row) = ours.as_ref().or(theirs.as_ref()) {
+        spans.push(if ours.is_some() { "  ours:" } else { "  theirs:" }.into());
+        spans.extend(
+            row.iter()
+                .filter(|(name, _)| !key.contains_key(*name))
+                .map(|(name, value)| format!(" {name}={}", show(value))),
+        );
+    }
+    let outcome = if conflict["resolution"] == "omitted" { "  (theirs omitted)" } else { "  (ours replaced)" };
+    spans.extend(is_resolved.then(|| outcome.into()));
+    spans.into_iter().map(|text| (Style::Plain, text)).collect()
+}
+
+/// Prints the conflicts that have caused a failure, if any, and fails.
+pub fn list_conflicts<T>(context: &Context, session: &Session, failure: Failure, advice: &str) -> Result<T> {
+    let conflicts = Conflicts::read(session)?;
+    if !conflicts.0.iter().any(|conflict| conflict["resolution"] == "aborted") {
+        return Err(failure);
+    } else if context.output.json {
+        session.print(
+            context.output,
+            "SELECT table_name, kind, key, old, new, current, reason, rules FROM maniac_conflicts",
+            [],
+        )?;
+    } else {
+        conflicts.print(None, false)?;
+    }
+    Err(Failure::new(FailureKind::Conflict, advice))
+}

@@ -1,0 +1,85 @@
+//! Prints results as aligned text, or as JSON.
+
+pub mod conflicts;
+pub mod diff_view;
+pub mod service_log;
+pub mod terminal;
+
+use std::io::{BufWriter, Write, stdout};
+
+use serde_json::Value;
+
+use crate::args::JsonObject;
+use crate::failure::Result;
+
+/// The widths of a table's columns are taken from this many rows or bytes.
+const MEASURED_ROWS: usize = 1000;
+const MEASURED_BYTES: usize = 1 << 20;
+
+#[derive(Clone, Copy)]
+pub struct Output {
+    pub json: bool,
+}
+
+impl Output {
+    /// Prints the outcome of an action.
+    pub fn done(self, text: &str, json: &Value) -> Result {
+        Ok(if self.json { writeln!(stdout(), "{json}") } else { writeln!(stdout(), "{text}") }?)
+    }
+
+    /// Prints rows as a table, or as a JSON array of objects.
+    pub fn rows(self, columns: &[String], mut rows: impl Iterator<Item = Result<Vec<Value>>>) -> Result {
+        let mut out = BufWriter::new(stdout().lock());
+        if self.json {
+            // A query that fails at once prints nothing.
+            let (first, mut separator) = (rows.next().transpose()?, "");
+            write!(out, "[")?;
+            for row in first.map(Ok).into_iter().chain(rows) {
+                write!(out, "{separator}{}", Value::Object(object(columns, row?)))?;
+                separator = ",\n";
+            }
+            writeln!(out, "]")?;
+            return Ok(out.flush()?);
+        }
+        let cells = |row: Result<Vec<Value>>| row.map(|row| row.iter().map(text).collect::<Vec<_>>());
+        let (mut first, mut bytes) = (vec![columns.to_vec()], 0);
+        while first.len() <= MEASURED_ROWS
+            && bytes < MEASURED_BYTES
+            && let Some(row) = rows.next().map(cells).transpose()?
+        {
+            bytes += row.iter().map(String::len).sum::<usize>();
+            first.push(row);
+        }
+        let width = |column: usize| first.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+        let widths: Vec<usize> = (0..columns.len()).map(width).collect();
+        for row in first.into_iter().map(Ok).chain(rows.map(cells)) {
+            let padded = row?.into_iter().zip(&widths).map(|(cell, width)| {
+                let padding = " ".repeat(width.saturating_sub(cell.chars().count()) + 2);
+                cell + &padding
+            });
+            writeln!(out, "{}", padded.collect::<String>().trim_end())?;
+        }
+        Ok(out.flush()?)
+    }
+}
+
+/// Returns a row as an object. A repeated column name gets the column's position as a suffix.
+pub fn object(columns: &[String], row: Vec<Value>) -> JsonObject {
+    let mut object = JsonObject::new();
+    for (position, (name, value)) in (1..).zip(columns.iter().zip(row)) {
+        object.insert(if object.contains_key(name) { format!("{name}:{position}") } else { name.clone() }, value);
+    }
+    object
+}
+
+/// Formats a value for a person. Control characters are escaped, and NULL is empty.
+pub fn text(value: &Value) -> String {
+    let escape =
+        |letter: char| if letter.is_control() { letter.escape_default().collect() } else { letter.to_string() };
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) if !text.contains(char::is_control) => text.clone(),
+        Value::String(text) => text.chars().map(escape).collect(),
+        other => other.to_string(),
+    }
+}

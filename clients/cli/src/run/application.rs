@@ -1,0 +1,149 @@
+//! The child process of `maniac run`.
+
+use std::env;
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
+use std::process::{self, Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{self, Receiver};
+use std::time::{Duration, Instant};
+
+use maniac_base::Kind;
+use maniac_disk::os::end_with_parent;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, test_kill_process_group, wait};
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH};
+
+use crate::executable::own_program;
+use crate::failure::{Failure, Result, at_path};
+use crate::signals;
+
+const SIGNALS: [i32; 8] = [SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH];
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The time between SIGTERM and SIGKILL for the application, and for the processes that it leaves.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const LEFTOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A child that receives this process's signals, and is killed if the thread that started it ends.
+pub struct Application {
+    child: Child,
+    signals: Receiver<i32>,
+    _watchdog: Option<Watchdog>,
+}
+
+/// A shell that kills the application if this process dies. The kernel's own signal reaches neither
+/// the rest of the process group nor a child that has changed its user.
+struct Watchdog(Child);
+
+impl Watchdog {
+    /// Returns `None` without a shell. Such a container ends all its processes together anyway.
+    fn start(application: &Child) -> Option<Watchdog> {
+        let script = format!("read _; kill -9 -{0} || kill -9 {0}", application.id());
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", &script]).process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        shell.spawn().ok().map(Watchdog)
+    }
+}
+
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        // This fails if the shell has ended.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// Fails if the application could not be started.
+pub fn check_program(program: &Path) -> Result {
+    let is_executable = |path: &Path| path.metadata().is_ok_and(|file| file.is_file() && file.mode() & 0o111 != 0);
+    let exists = match program.components().count() {
+        1 => {
+            env::var_os("PATH").is_none_or(|all| env::split_paths(&all).any(|path| is_executable(&path.join(program))))
+        }
+        _ => is_executable(program),
+    };
+    let message = format!("{} is not an executable program: check its path and its mode", program.display());
+    if exists { Ok(()) } else { Err(Failure::new(Kind::NotFound, message)) }
+}
+
+impl Application {
+    /// Starts a command without the `hidden` variables of the environment.
+    pub fn start(words: &[OsString], hidden: &[&str]) -> Result<Application> {
+        let (sender, signals) = mpsc::channel();
+        // After the application's end, signals are ignored so that the last upload completes.
+        signals::handle(&SIGNALS, move |number| sender.send(number).unwrap_or_default())?;
+        signals::check()?;
+        let mut command = Command::new(&words[0]);
+        for name in hidden {
+            command.env_remove(name);
+        }
+        // Only the foreground process group may read from a terminal.
+        if !io::stdin().is_terminal() {
+            command.process_group(0);
+        }
+        let child = end_with_parent(command.args(&words[1..])).spawn().map_err(at_path(words[0].as_ref()))?;
+        let watchdog = (process::id() != 1).then(|| Watchdog::start(&child)).flatten();
+        Ok(Application { child, signals, _watchdog: watchdog })
+    }
+
+    /// Forwards signals for a moment. Returns true if the application has exited.
+    pub fn poll(&mut self) -> Result<bool> {
+        let has_exited = self.child.try_wait()?.is_some();
+        if !has_exited {
+            self.forward_signal();
+        }
+        Ok(has_exited)
+    }
+
+    fn forward_signal(&self) {
+        let number = self.signals.recv_timeout(POLL_INTERVAL).ok().filter(|number| *number != SIGCHLD);
+        if let Some(signal) = number.and_then(Signal::from_named_raw) {
+            // This fails only for a child that has become another user.
+            let _ = kill_process(Pid::from_child(&self.child), signal);
+        }
+    }
+
+    /// Ends the application and its process group, so that nothing commits after the last upload.
+    /// Returns its exit code.
+    pub fn stop(mut self) -> Result<u8> {
+        let (id, start) = (Pid::from_child(&self.child), Instant::now());
+        if self.child.try_wait()?.is_none() {
+            kill_process(id, Signal::TERM).map_err(io::Error::from)?;
+        }
+        while !self.poll()? && start.elapsed() < STOP_TIMEOUT {}
+        self.child.kill()?;
+        let (status, start) = (self.child.wait()?, Instant::now());
+        if kill_process_group(id, Signal::TERM).is_ok() {
+            while test_kill_process_group(id).is_ok() && start.elapsed() < LEFTOVER_TIMEOUT {
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            // This fails if the group has ended.
+            let _ = kill_process_group(id, Signal::KILL);
+        }
+        Ok(exit_code(status))
+    }
+}
+
+/// As process 1 of a container, runs this command again as a child, reaps all orphans, and returns
+/// its exit code. The command itself cannot reap them, because its threads wait for their own children.
+pub fn run_as_init() -> Result<Option<u8>> {
+    if process::id() != 1 {
+        return Ok(None);
+    }
+    let words: Vec<_> = [own_program()].into_iter().chain(env::args_os().skip(1)).collect();
+    let command = Application::start(&words, &[])?;
+    loop {
+        match wait(WaitOptions::NOHANG).map_err(io::Error::from)? {
+            Some((id, status)) if id == Pid::from_child(&command.child) => {
+                return Ok(Some(exit_code(ExitStatus::from_raw(status.as_raw()))));
+            }
+            Some(_) => (),
+            None => command.forward_signal(),
+        }
+    }
+}
+
+/// Returns the code that a shell would.
+fn exit_code(status: ExitStatus) -> u8 {
+    status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default()) as u8
+}

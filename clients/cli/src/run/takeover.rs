@@ -1,0 +1,421 @@
+//! Prepares one database for the application of `maniac run`.
+//!
+//! ```text
+//!   probe --> check the key --> lease --> keep or replace the store --> fence --> write the file
+//! ```
+
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{env, fs, io};
+
+use maniac_base::Kind;
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+
+use crate::args::Restore;
+use crate::context::{Context, Session, read_key, utf8};
+use crate::database::ownership::{Comparison, Lease, Ownership, POLL_INTERVAL};
+use crate::database::rebuild::Rebuilder;
+use crate::database::restore::{rename, restore_and_follow, stage_store, sync_parent};
+use crate::database::settings::DatabaseSettings;
+use crate::database::staging::{STORE, Staging};
+use crate::failure::{Failure, Result, at_path};
+use crate::output::service_log::{ProblemLog, log};
+use crate::signals;
+use crate::stop::Stop;
+
+/// This interval adds to the downtime of a handover, and must be shorter than any renewal's.
+const HANDOVER_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// A bucket that has not answered for this long has an outage.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub struct Takeover {
+    pub ownership: Ownership,
+    context: Context,
+    file: Option<PathBuf>,
+    rebuilder: Option<RefCell<Rebuilder>>,
+}
+
+impl Takeover {
+    /// Returns `None` for a database that needs no lease.
+    pub fn new(context: &Context, service: &DatabaseSettings) -> Result<Option<Takeover>> {
+        if let (Some(_), Some(url)) = (&service.pattern, &service.remote) {
+            let message = format!(
+                "`maniac run` cannot restore a pattern of files from {url}: name each file, or use `maniac serve`"
+            );
+            return Err(Failure::new(Kind::Input, message));
+        }
+        let context = context.with_key(service.keyfile.as_ref());
+        let file = service.file.clone().map(|file| file.canonicalize().unwrap_or(file));
+        let rebuilder = service.rebuilder(&context)?.map(RefCell::new);
+        Ok(service.ownership(&context)?.map(|ownership| Takeover { ownership, context, file, rebuilder }))
+    }
+
+    /// Waits for the bucket, and fails if it cannot accept uploads. Returns false instead of
+    /// waiting if the application `may_start_offline`, and this disk has its database.
+    pub fn probe(&self, session: &Session, may_start_offline: bool) -> Result<bool> {
+        self.check_mounts()?;
+        self.key_id(session)?;
+        let Ownership { url, options, .. } = &self.ownership;
+        let probe = |session: &Session| {
+            let result = session.json("SELECT maniac_remote_probe(?, ?)", (url, options))?;
+            // The probe makes no request to a folder.
+            match url.starts_with("file://").then(|| self.current_history(session)) {
+                Some(Err(failure)) if may_pass(&failure) => Err(failure),
+                _ => Ok(result),
+            }
+        };
+        let has_database = self.has_store() && self.file.is_some() == self.existing_file().is_some();
+        let risk = "If another instance has taken over, the application reads stale rows, and its commits become a \
+             diverged history";
+        let result = match self.within(OUTAGE_TIMEOUT, probe) {
+            Err(failure) if may_pass(&failure) && has_database && may_start_offline => {
+                // Finding another process on the same store needs no request.
+                loop {
+                    match self.within(POLL_INTERVAL, |session| self.ownership.lease(session, "acquire")) {
+                        Ok(Lease::Shared) => signals::sleep(POLL_INTERVAL)?,
+                        Ok(Lease::Taken { .. }) => return self.probe(session, false),
+                        _ => break,
+                    }
+                }
+                self.log("warning", &format!("{}; starting without the bucket. {risk}", failure.message));
+                return Ok(false);
+            }
+            Err(failure) if may_pass(&failure) => {
+                if has_database {
+                    self.log(
+                        "error",
+                        &format!("{}. To start without the bucket, pass --start-offline. {risk}", failure.message),
+                    );
+                }
+                self.retry(|| probe(session))?
+            }
+            result => result?,
+        };
+        let warnings = result["warnings"].as_array().into_iter().flatten();
+        warnings.filter_map(Value::as_str).for_each(|warning| self.log("warning", warning));
+        Ok(true)
+    }
+
+    /// Makes a request, which fails with `Unavailable` after the timeout.
+    fn within<T>(&self, timeout: Duration, request: impl FnOnce(&Session) -> Result<T>) -> Result<T> {
+        let request = || request(&Session::without_key()?);
+        match Stop::current().with_timeout(timeout, request)? {
+            Err(failure) if failure.is(Kind::Interrupted) => {
+                signals::check().and(Err(Failure::new(Kind::Unavailable, "the bucket does not answer")))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// A volume that is not mounted must not pass for an empty one.
+    fn check_mounts(&self) -> Result {
+        let folder = self.ownership.url.strip_prefix("file://");
+        let folder = folder.map(|path| PathBuf::from(&*percent_decode_str(path).decode_utf8_lossy()));
+        for path in self.file.iter().chain([&self.ownership.store]).chain(&folder) {
+            let parent = Path::new(".").join(path).with_file_name("");
+            if let Err(error) = parent.metadata() {
+                let message = format!("{}: {error}. Create or mount that directory", parent.display());
+                return Err(Failure::new(Kind::Input, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if this instance could not use the prefix. It then must not disturb the owner.
+    /// Before a handover, that includes a restore, which is kept if it is still current afterwards.
+    pub fn check(&self, session: &Session, is_handover: bool) -> Result {
+        let compare = || {
+            let (key_id, current) = (self.key_id(session)?, self.current_history(session));
+            self.unless_defective(current.is_err(), || self.check_local_copy(key_id, current?))
+        };
+        self.retry(|| match (compare()?, &self.rebuilder) {
+            (Some(true), _) if is_handover => self.stage().map(drop),
+            (None, Some(rebuilder)) => rebuilder.borrow_mut().stage(|| false).map(drop),
+            _ => Ok(()),
+        })
+        .map_err(|failure| self.with_advice(failure))?;
+        session.value("SELECT maniac_key(NULL)", []).map(drop)
+    }
+
+    /// Runs a step that uses the store. Returns `None` if the store has to be rebuilt first.
+    fn unless_defective<T>(&self, blames_bucket: bool, step: impl FnOnce() -> Result<T>) -> Result<Option<T>> {
+        let Some(mut rebuilder) = self.rebuilder.as_ref().map(RefCell::borrow_mut) else { return step().map(Some) };
+        if rebuilder.is_needed()? {
+            return Ok(None);
+        }
+        match step() {
+            Err(failure) if failure == self.unrelated() && self.existing_file().is_some() => {
+                rebuilder
+                    .require(&format!("{} has another store already, or the local one was lost", self.ownership.url));
+                Ok(None)
+            }
+            Err(failure) if rebuilder.explains_failure(&failure, blames_bucket)? => Ok(None),
+            outcome => outcome.map(Some),
+        }
+    }
+
+    /// Returns true if the prefix has commits that this disk lacks.
+    fn check_local_copy(&self, given: Value, current: Option<Value>) -> Result<bool> {
+        let url = &self.ownership.url;
+        if self.has_store() {
+            let store = self.open()?;
+            return match self.ownership.compare(&store)? {
+                Comparison::Unrelated => Err(self.unrelated()),
+                comparison => Ok(matches!(comparison, Comparison::Behind | Comparison::Diverged)),
+            };
+        }
+        let describe = |id: &Value| id.as_str().map_or("no key".to_owned(), |id| format!("the key {id}"));
+        match current {
+            Some(ref current) if current["key_id"] != given => {
+                let (needed, given) = (describe(&current["key_id"]), describe(&given));
+                let message = format!(
+                    "{url} was written with {needed}, but this instance has {given}: check --keyfile, MANIAC_KEY and MANIAC_KEYFILE"
+                );
+                Err(Failure::new(Kind::Input, message))
+            }
+            Some(_) if self.existing_file().is_some() => Err(self.unrelated()),
+            _ => Ok(current.is_some()),
+        }
+    }
+
+    fn stage(&self) -> Result<Staging> {
+        let Ownership { url, options, store, .. } = &self.ownership;
+        let options = options.as_deref().and_then(|options| serde_json::from_str(options).ok());
+        stage_store(&self.context, &Restore::newest(url.clone(), store.clone(), options))
+    }
+
+    /// Fails if a successor would miss this instance's last commits.
+    pub fn check_handover(&self) -> Result {
+        const ERRORS: &str = "SELECT max(last_error) FROM (SELECT last_error FROM maniac_remote UNION ALL \
+                              SELECT last_error FROM maniac_capture WHERE state IN ('paused', 'error'))";
+        if !self.has_store() {
+            return Ok(());
+        }
+        let store = self.context.read_store(&self.ownership.store)?;
+        store.value(ERRORS, [])?.as_str().map_or(Ok(()), |error| Err(Failure::new(Kind::Busy, error)))
+    }
+
+    /// Logs a warning if the application has exited without creating its file.
+    pub fn warn_if_unused(&self) {
+        if let Some(file) = self.file.as_ref().filter(|file| !file.exists() && !self.has_store()) {
+            self.log("warning", &format!("nothing was backed up: the application has not created {}", file.display()));
+        }
+    }
+
+    /// Waits for the lease. If it `asks`, an owner that is `maniac run` hands it over.
+    pub fn acquire(&self, session: &Session, asks: bool) -> Result {
+        let (action, interval) = if asks { ("request", HANDOVER_INTERVAL) } else { ("acquire", POLL_INTERVAL) };
+        let mut logged = String::new();
+        loop {
+            let holder = match self.retry(|| self.ownership.lease(session, action))? {
+                Lease::Held | Lease::Requested { .. } => return Ok(()),
+                Lease::Taken { by, .. } => by,
+                Lease::Shared | Lease::Released => "another process on the same store".to_owned(),
+            };
+            if holder != logged {
+                self.log("info", &format!("waiting for the lease of {holder}"));
+                logged = holder;
+            }
+            signals::sleep(interval)?;
+        }
+    }
+
+    /// Makes the local database continue the prefix's history, and fences the previous owner.
+    pub fn restore(&self, session: &Session) -> Result {
+        let restored = self.retry(|| {
+            self.acquire(session, false)?;
+            if let (None, Some(rebuilder)) = (self.unless_defective(false, || self.claim(session))?, &self.rebuilder) {
+                rebuilder.borrow_mut().rebuild(|| false)?;
+                self.claim(session)?;
+            }
+            Ok(())
+        });
+        restored.and_then(|()| self.write_file()).map_err(|failure| self.with_advice(failure))?;
+        // The next database may have another key, or none.
+        session.value("SELECT maniac_key(NULL)", []).map(drop)
+    }
+
+    fn claim(&self, session: &Session) -> Result {
+        self.update_store(session)?;
+        if !self.has_store() {
+            return Ok(());
+        }
+        // This saves the lease's token in a new store.
+        self.acquire(session, false)?;
+        let store = self.open()?;
+        match self.ownership.claim(&store) {
+            Err(_) if matches!(self.ownership.compare(&store)?, Comparison::Behind | Comparison::Diverged) => {
+                Err(Failure::new(Kind::Busy, "a writer without the lease has uploaded during the restore"))
+            }
+            claimed => claimed,
+        }
+    }
+
+    fn update_store(&self, session: &Session) -> Result {
+        if self.has_store() && !self.is_superseded()? {
+            return Ok(());
+        }
+        let store = &self.ownership.store;
+        let is_first = !self.has_store() && self.current_history(session)?.is_none();
+        if !self.has_store() && self.existing_file().is_some() {
+            return if is_first { Ok(()) } else { Err(self.unrelated()) };
+        }
+        // The local copy stays until its replacement is complete.
+        let staging = match self.stage() {
+            Err(failure) if failure.is(Kind::NotFound) && is_first => {
+                self.log("info", "the prefix is empty, so the application starts without a database");
+                return Ok(());
+            }
+            staging => staging?,
+        };
+        let new = staging.path(STORE);
+        let version = self.context.read_store(&new)?.head()?;
+        self.log("info", &format!("restored version {version}"));
+        if let Some(file) = self.file.as_ref().filter(|_| self.has_store()) {
+            // The file goes first, because without its WAL it would look like a change.
+            for suffix in ["", "-wal", "-shm", "-journal"] {
+                remove_durably(format!("{}{suffix}", utf8(file)?).as_ref())?;
+            }
+        }
+        if self.has_store() {
+            rename(store, &staging.path("replaced"))?;
+        }
+        rename(&new, store)
+    }
+
+    /// Returns true if the store cannot continue the prefix, and the bucket has all local commits.
+    fn is_superseded(&self) -> Result<bool> {
+        let store = self.open()?;
+        let before = store.head()?;
+        let recorded = self.existing_file().map(|file| store.follow(file)).transpose();
+        let comparison = self.ownership.compare(&store)?;
+        let continues = matches!(comparison, Comparison::Equal | Comparison::Ahead);
+        let recorded = match recorded {
+            // The application may have enough space, and the capture resumes when it has too.
+            Err(failure) if continues && failure.is(Kind::Full) => None,
+            recorded => recorded?,
+        };
+        if let Some(version) = recorded.filter(|version| continues && *version != before && before != 0) {
+            let message = format!(
+                "the file differs from version {before}, and continues as version {version}. That is expected after a \
+                 crash or a restore. If the file is stale, restore with `--at {before}`"
+            );
+            self.log("warning", &message);
+        }
+        match comparison {
+            Comparison::Equal | Comparison::Ahead => Ok(false),
+            Comparison::Behind => Ok(true),
+            Comparison::Unrelated => Err(self.unrelated()),
+            Comparison::Diverged => {
+                let diverged = self.ownership.upload_diverged(&store)?;
+                let refusal = self.ownership.refusal(Comparison::Diverged, &diverged).message;
+                if diverged.uploaded {
+                    return Err(Failure::new(Kind::Input, format!("{refusal}; the next start continues without them")));
+                }
+                self.log("error", &refusal);
+                Ok(true)
+            }
+        }
+    }
+
+    /// Exports the file from the store, unless it exists or the store has no transaction.
+    fn write_file(&self) -> Result {
+        let is_needed = self.existing_file().is_none() && self.has_store();
+        let Some(file) = self.file.as_ref().filter(|_| is_needed) else { return Ok(()) };
+        if self.open()?.head()? == 0 {
+            return Ok(());
+        }
+        remove_durably(file)?;
+        restore_and_follow(&self.context, &self.ownership.store, file)
+    }
+
+    /// Returns the row of `maniac histories` for the prefix itself, if that has a version.
+    fn current_history(&self, session: &Session) -> Result<Option<Value>> {
+        let Ownership { url, options, .. } = &self.ownership;
+        let histories = session.json("SELECT _maniac_remote_histories(?, ?)", (url, options))?;
+        Ok(histories.get(0).filter(|history| history["kind"] == "current" && !history["version"].is_null()).cloned())
+    }
+
+    fn key_id(&self, session: &Session) -> Result<Value> {
+        let key = match (&self.context.keyfile, env::var_os("MANIAC_KEY"), env::var_os("MANIAC_KEYFILE")) {
+            (Some(path), ..) => read_key(path)?,
+            (_, Some(key), _) => key.into_encoded_bytes(),
+            (.., Some(path)) => read_key(path.as_ref())?,
+            _ => return Ok(Value::Null),
+        };
+        let id = session.value("SELECT maniac_key(?)", [key])?;
+        session.value("SELECT maniac_key(NULL)", []).and(Ok(id))
+    }
+
+    fn has_store(&self) -> bool {
+        self.ownership.store.join("log").exists()
+    }
+
+    /// A file without a byte is a placeholder, and not a database.
+    fn existing_file(&self) -> Option<&Path> {
+        let exists = |file: &&Path| {
+            file.metadata().map_or_else(|error| error.kind() != io::ErrorKind::NotFound, |found| found.len() > 0)
+        };
+        self.file.as_deref().filter(exists)
+    }
+
+    fn open(&self) -> Result<Session> {
+        self.context.open_store(&self.ownership.store)
+    }
+
+    /// Without a file, a corrupt store may have the only copy of the last commits.
+    fn with_advice(&self, mut failure: Failure) -> Failure {
+        if !failure.is(Kind::Corrupt) {
+            return failure;
+        }
+        if self.has_store() && self.existing_file().is_none() {
+            failure.message += ". If the store is corrupt, move it away to continue from the bucket, which may lack \
+                                its last commits";
+        }
+        failure.message += ". If the bucket is corrupt, run `maniac verify` on the disk that wrote last. If that \
+                            disk is lost, run `maniac restore`, and continue in another prefix";
+        failure
+    }
+
+    fn unrelated(&self) -> Failure {
+        let Ownership { url, store, .. } = &self.ownership;
+        let local = self.file.as_ref().unwrap_or(store).display();
+        let message = format!(
+            "{url} has another store already, from which {local} was not restored: choose another prefix, or move the local database and its store away"
+        );
+        Failure::new(Kind::Input, message)
+    }
+
+    /// Repeats a step while waiting may correct its failure.
+    fn retry<T>(&self, step: impl Fn() -> Result<T>) -> Result<T> {
+        let mut problems = ProblemLog::new(&self.context, self.ownership.url.clone());
+        loop {
+            match step() {
+                Err(failure) if may_pass(&failure) => {
+                    problems.set(vec![format!("{failure}; retrying")]);
+                    signals::sleep(RETRY_DELAY)?;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn log(&self, level: &str, message: &str) {
+        log(&self.context, level, &self.ownership.url, message);
+    }
+}
+
+/// Returns true if waiting may correct a failure.
+fn may_pass(failure: &Failure) -> bool {
+    [Kind::Unavailable, Kind::NotFound, Kind::Busy, Kind::Full].iter().any(|kind| failure.is(*kind))
+}
+
+fn remove_durably(path: &Path) -> Result {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| sync_parent(path)).map_err(at_path(path)),
+    }
+}

@@ -1,0 +1,432 @@
+//! Keeps one store open: follows its file, runs its node, and uploads it.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use maniac_base::Kind;
+use maniac_disk::threads;
+use maniac_monitor::{Observer, StoreStatus};
+use serde_json::Value;
+
+use super::supervisor::Supervised;
+use crate::context::{Context, Session};
+use crate::database::bucket_note;
+use crate::database::ownership::{Comparison, Ownership};
+use crate::database::rebuild::Rebuilder;
+use crate::database::settings::DatabaseSettings;
+use crate::failure::{Failure, FailureKind, Result};
+use crate::monitoring::{ServedStore, is_node, location};
+use crate::monitoring::{describe, problems};
+use crate::output::service_log::{ProblemLog, log};
+
+/// The interval of the messages while a store takes long to close.
+const CLOSING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Records and uploads the file's current state, and returns its version.
+pub fn run_once(service: &DatabaseSettings, context: &Context) -> Result<i64> {
+    DatabaseService::new(context, service.clone())?
+        .with_rebuild(|started| upload_once(service, context, &mut started.rebuilder))
+}
+
+fn upload_once(service: &DatabaseSettings, context: &Context, rebuilder: &mut Option<Rebuilder>) -> Result<i64> {
+    let directory = service.directory()?;
+    let mut ownership = service.ownership(context)?;
+    let (is_new, session) = (!directory.exists(), service.open(context)?);
+    let started = service.record(&session).and_then(|()| service.configure(&session));
+    let connect = |ownership: &mut Ownership| {
+        check_history(&session, ownership, rebuilder)?;
+        ownership.wait_for_lease(&session)?;
+        ownership.connect_finally(&session)
+    };
+    let uploads = match started.and_then(|()| ownership.as_mut().map_or(Ok(true), connect)) {
+        Err(failure) if is_new => {
+            session.discard_if_empty(&directory);
+            return Err(failure);
+        }
+        uploads => uploads?,
+    };
+    let status = describe(&session, &directory)?;
+    if uploads && !status.remote.is_null() {
+        session.wait_for_upload()?;
+    }
+    if let Some(corruption) = status.capture["corruption"].as_str() {
+        return Err(Failure::new(FailureKind::Problem, corruption));
+    }
+    let version = session.head()?;
+    close(context, &directory, session);
+    Ok(version)
+}
+
+/// The step at which the start of a database stands.
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    AwaitingFile,
+    Opening,
+    Connecting,
+    Running,
+}
+
+/// A database under the supervisor.
+pub struct DatabaseService {
+    service: DatabaseSettings,
+    context: Context,
+    store: ServedStore,
+    log: ProblemLog,
+    stage: Stage,
+    /// True if the store did not exist before this service.
+    is_new: bool,
+    /// It stays open after a failed start, so that a file is followed while its bucket is unusable.
+    session: Option<Session>,
+    /// It is dropped after `session`, so that the lease outlasts the last upload.
+    ownership: Option<Ownership>,
+    rebuilder: Option<Rebuilder>,
+}
+
+impl DatabaseService {
+    pub fn new(context: &Context, service: DatabaseSettings) -> Result<DatabaseService> {
+        let context = context.with_key(service.keyfile.as_ref());
+        let directory = service.directory()?;
+        Ok(DatabaseService {
+            store: ServedStore::new(context.database(&directory), service.cluster.is_some()),
+            log: ProblemLog::new(&context, directory.display().to_string()),
+            stage: Stage::Opening,
+            is_new: !directory.exists(),
+            session: None,
+            ownership: None,
+            rebuilder: service.rebuilder(&context)?,
+            service,
+            context,
+        })
+    }
+
+    /// Closes and rebuilds the store if it is corrupt or lost.
+    pub fn rebuild_if_needed(&mut self) -> Result {
+        let Some(rebuilder) = &mut self.rebuilder else { return Ok(()) };
+        if !rebuilder.is_needed()? {
+            return Ok(());
+        }
+        (self.session, self.stage) = (None, Stage::Opening);
+        match &mut self.ownership {
+            Some(ownership) => ownership.forget_comparison(),
+            None => self.ownership = self.service.ownership(&self.context)?,
+        }
+        rebuilder.rebuild(|| self.ownership.as_ref().is_some_and(Ownership::holds_lease))
+    }
+
+    /// Runs a step. If it fails because of the store, it runs again with a rebuilt one.
+    fn with_rebuild<T>(&mut self, step: impl Fn(&mut Self) -> Result<T>) -> Result<T> {
+        self.rebuild_if_needed()?;
+        match step(self) {
+            Err(failure) if self.is_store_at_fault(&failure)? => self.rebuild_if_needed().and_then(|()| step(self)),
+            outcome => outcome,
+        }
+    }
+
+    fn is_store_at_fault(&mut self, failure: &Failure) -> Result<bool> {
+        let blames_bucket = self.stage != Stage::Opening;
+        self.rebuilder.as_mut().map_or(Ok(false), |rebuilder| rebuilder.explains_failure(failure, blames_bucket))
+    }
+
+    /// Passes on whether the store writes to the prefix. An outage changes nothing.
+    fn note_ownership(&mut self, is_connected: std::result::Result<bool, &Failure>) {
+        let is_refused =
+            |failure: &Failure| [Kind::Busy, Kind::Stale, Kind::Input].iter().any(|kind| failure.is(*kind));
+        if let Some(rebuilder) = self.rebuilder.as_mut().filter(|_| is_connected.err().is_none_or(is_refused)) {
+            rebuilder.set_owner(is_connected == Ok(true));
+        }
+    }
+
+    /// Returns true if waiting may correct a failure of the current stage.
+    fn may_pass(&self, failure: &Failure) -> bool {
+        match self.stage {
+            _ if self.rebuilder.as_ref().is_some_and(Rebuilder::is_pending) => !failure.is(Kind::Input),
+            Stage::AwaitingFile => true,
+            Stage::Opening => failure.is(Kind::Full) && self.service.file.is_some(),
+            Stage::Connecting => !failure.is(Kind::Input),
+            Stage::Running => false,
+        }
+    }
+
+    /// Connects to the bucket. Until that succeeds, `maniac status` shows why it has not. The last
+    /// attempt returns false if the service stands by and has nothing to upload.
+    fn connect(&mut self, session: &Session, is_last: bool) -> Result<bool> {
+        let directory = self.service.directory()?;
+        if self.ownership.is_none()
+            && self.service.cluster.is_none()
+            && session.records("SELECT 1 FROM maniac_cluster", [])?.is_empty()
+        {
+            self.ownership = self.service.ownership(&self.context)?;
+        }
+        self.ownership.iter().try_for_each(|ownership| check_history(session, ownership, &mut self.rebuilder))?;
+        let connected = match &mut self.ownership {
+            Some(ownership) if is_last => ownership.connect_finally(session),
+            Some(ownership) => ownership.connect(session).and(Ok(true)),
+            None => self.service.connect(session).and(Ok(true)),
+        };
+        self.note_ownership(connected.as_ref().copied());
+        match &connected {
+            Ok(_) => bucket_note::remove(&directory),
+            Err(failure) => bucket_note::write(&directory, &failure.message),
+        }
+        connected
+    }
+
+    fn start_on(&mut self, session: &Session, is_configured: bool) -> Result {
+        let directory = self.service.directory()?;
+        self.service.follow(session)?;
+        // Other members find this one only during the call, so it is repeated without a backoff.
+        while let Err(failure) = self.service.start_node(&self.context, session) {
+            if !failure.is(Kind::Busy) {
+                return Err(failure);
+            }
+            self.log.waiting(failure.message.clone());
+            self.store.set_failure(Some(failure));
+        }
+        self.service.creates_cluster = false;
+        // Each call appends a version, which a standby must not do for as long as it waits.
+        if !is_configured {
+            self.service.configure(session)?;
+        }
+        self.stage = Stage::Connecting;
+        if self.service.remote.is_some() && bucket_note::read(&directory).is_none() {
+            bucket_note::write(&directory, "the bucket has not answered");
+        }
+        self.connect(session, false)?;
+        (self.stage, self.service.replaces) = (Stage::Running, false);
+        self.store.set_failure(None);
+        release_cache(session)?;
+        if let Value::String(warning) = session.value("SELECT max(warning) FROM maniac_capture", [])? {
+            log(&self.context, "warning", &directory.display().to_string(), &warning);
+        }
+        let (error, version) = ("SELECT max(last_error) FROM maniac_capture", session.head()?);
+        match (&self.service.file, session.value(error, [])?) {
+            (Some(_), Value::String(error)) => self.log.set(vec![error]),
+            (Some(file), _) => self.log.started(&format!("following {} at version {version}", file.display())),
+            (None, _) => self.log.started(&format!("running at version {version}")),
+        }
+        Ok(())
+    }
+
+    fn try_start(&mut self) -> Result {
+        if let Some(failure) = self.service.missing_file() {
+            self.stage = Stage::AwaitingFile;
+            // The store may have the only copy of the lost file's last commits, and uploads them.
+            self.session = self.session.take().or_else(|| self.service.open_existing(&self.context).ok());
+            return Err(failure);
+        }
+        let is_configured = self.stage == Stage::Connecting;
+        if std::mem::replace(&mut self.stage, Stage::Opening) == Stage::AwaitingFile {
+            // A restore may have replaced the store.
+            self.session = None;
+        }
+        let session = self.session.take().map_or_else(|| self.service.open(&self.context), Ok)?;
+        let started = self.start_on(&session, is_configured);
+        self.session = Some(session);
+        started
+    }
+
+    /// Logs the store's problems, and fails if it is gone.
+    fn try_check(&mut self) -> Result {
+        let Some(session) = &self.session else { return Ok(()) };
+        let (status, follows) = (describe(session, &self.service.directory()?)?, self.service.file.is_some());
+        if let Some(rebuilder) = &mut self.rebuilder
+            && rebuilder.explains(store_errors(&status))?
+        {
+            return Err(Failure::new(Kind::Corrupt, "the store must be rebuilt"));
+        }
+        if follows && status.capture["state"] == "stopped" {
+            // A standby takes over at once. A capture that has ended starts again, or names the reason.
+            return self.service.follow(session);
+        } else if follows && status.capture.is_null() && status.failure.is_none() {
+            let advice = self.rebuilder.as_ref().map_or("", |_| ". To continue from the file, pass --rebuild-store");
+            let message = format!("the store was deleted, or has stopped following its file{advice}");
+            return Err(Failure::new(Kind::NotFound, message));
+        }
+        if let Some(ownership) = &self.ownership {
+            if status.remote.is_null() && status.failure.is_none() {
+                self.stage = Stage::Connecting;
+                return Err(Failure::new(Kind::NotFound, "the store has lost the settings of its bucket"));
+            }
+            ownership.check(session, &status.remote).inspect_err(|failure| {
+                if !failure.is(Kind::Interrupted) {
+                    self.stage = Stage::Connecting;
+                }
+            })?;
+        }
+        self.log.set(problems(&status));
+        release_cache(session)
+    }
+
+    /// Records and uploads the last commits, on a connection that the stop does not interrupt.
+    fn try_finish(&mut self) -> Result {
+        let (service, missing) = (&self.service, self.service.missing_file());
+        let (has_file, has_store) = (service.file.is_some() && missing.is_none(), service.directory()?.exists());
+        if !has_file && !has_store && (self.session.is_none() || service.is_match) {
+            return Ok(());
+        }
+        let is_first = has_file && matches!(self.stage, Stage::AwaitingFile | Stage::Opening);
+        let session = if is_first { service.open(&self.context)? } else { service.open_existing(&self.context)? };
+        if service.cluster.is_some() && self.stage != Stage::Running {
+            return self.stop_node(&session);
+        }
+        let recorded = match missing {
+            Some(_) if service.is_match || session.head()? == 0 => Ok(()),
+            Some(failure) => Err(failure),
+            None if is_first => service.record(&session).and_then(|()| service.configure(&session)),
+            None => service.record(&session),
+        };
+        let has_lost_bucket = self.ownership.is_some() && !has_bucket(&session)?;
+        if (self.stage != Stage::Running || has_lost_bucket)
+            && (recorded.is_ok() || !is_first)
+            && !self.connect(&session, true)?
+        {
+            return recorded;
+        }
+        let closed = self.close_uploaded(session);
+        if let (Err(failure), Some(ownership)) = (&closed, &self.ownership)
+            && failure.is(Kind::Input)
+        {
+            ownership.rescue(&self.service.open_existing(&self.context)?)?;
+        }
+        closed.and(recorded)
+    }
+
+    /// Transfers the leadership, and stops the node. Local commits then wait for its restart.
+    fn stop_node(&self, session: &Session) -> Result {
+        self.service
+            .cluster
+            .iter()
+            .try_for_each(|_| session.value("SELECT maniac_cluster_stop('restart')", []).map(drop))
+    }
+
+    /// Closes the store, and fails unless its bucket then has all its versions.
+    fn close_uploaded(&mut self, session: Session) -> Result {
+        // In a cluster, the leader answers for the bucket.
+        const LEADS: &str = "SELECT 1 FROM maniac_cluster WHERE role = 'leader' AND is_local";
+        let directory = self.service.directory()?;
+        if is_node(&directory) && session.records(LEADS, []).unwrap_or_default().is_empty() {
+            return self.stop_node(&session);
+        }
+        let due = session.value("SELECT (SELECT latest_version FROM maniac_store, maniac_remote)", [])?.as_i64();
+        let uploaded = due.map(|due| session.value("SELECT maniac_wait_remote(?, '2 seconds')", [due]));
+        self.stop_node(&session)?;
+        // Closing waits for as long as the upload makes progress.
+        close(&self.context, &directory, (session, self.session.take()));
+        match uploaded {
+            Some(Err(failure)) if failure.is(Kind::Busy) => {}
+            uploaded => return uploaded.transpose().map(drop),
+        }
+        let session = Session::new(self.context.locate(&directory)?.read(None, None)?);
+        match session.value("SELECT maniac_wait_remote(?, '0 seconds')", [due]) {
+            Err(failure) if failure.is(Kind::Busy) => {}
+            uploaded => return uploaded.map(drop),
+        }
+        let remote = describe(&session, &directory)?.remote;
+        let message = format!(
+            "the versions after {} are only in {}: {}. Keep that directory, and run the command again",
+            remote["version"],
+            directory.display(),
+            remote["last_error"].as_str().unwrap_or("the bucket does not answer"),
+        );
+        Err(Failure::new(Kind::Unavailable, message))
+    }
+}
+
+impl Supervised for DatabaseService {
+    fn name(&self) -> String {
+        // The default store's path may change when the file appears, because links are resolved.
+        let beside = self.service.file.as_ref().map(|file| file.with_added_extension("maniac"));
+        location(&self.service.store.clone().or(beside).unwrap_or_default())
+    }
+
+    fn settings(&self) -> String {
+        format!("{:?}", self.service)
+    }
+
+    fn observer(&self) -> Arc<dyn Observer> {
+        Arc::new(self.store.clone())
+    }
+
+    fn start(&mut self) -> Result {
+        self.with_rebuild(Self::try_start)
+    }
+
+    fn check(&mut self) -> Result {
+        let Err(failure) = self.try_check() else { return Ok(()) };
+        if failure.is(Kind::Stale) {
+            self.note_ownership(Ok(false));
+        }
+        Err(if self.is_store_at_fault(&failure)? { Failure::new(Kind::Corrupt, failure.message) } else { failure })
+    }
+
+    fn report(&mut self, failure: Failure) -> Result {
+        if self.service.is_alone && !self.may_pass(&failure) {
+            // The empty store of a node stays, so that no application creates a standalone one.
+            let directory = self.service.directory()?;
+            if let Some(session) = self.session.take().filter(|_| self.is_new && !is_node(&directory)) {
+                session.discard_if_empty(&directory);
+            }
+            return Err(failure);
+        }
+        let has_store = self.service.directory().is_ok_and(|directory| directory.exists());
+        match &self.service.file {
+            // Without a store, the file has not been lost: the application has yet to create it.
+            Some(file) if self.stage == Stage::AwaitingFile && !has_store => {
+                self.log.waiting(format!("waiting for {} to be created", file.display()));
+            }
+            _ => self.log.set(vec![format!("{failure}; retrying")]),
+        }
+        self.store.set_failure(Some(failure));
+        Ok(())
+    }
+
+    fn close(&mut self) {
+        self.session = None;
+    }
+
+    fn finish(mut self: Box<Self>) -> Result {
+        self.with_rebuild(Self::try_finish)
+    }
+}
+
+fn has_bucket(session: &Session) -> Result<bool> {
+    Ok(!session.records("SELECT 1 FROM maniac_remote", [])?.is_empty())
+}
+
+/// Fails, and makes a rebuild due, if a new store has taken the place of the file's own.
+fn check_history(session: &Session, ownership: &Ownership, rebuilder: &mut Option<Rebuilder>) -> Result {
+    let Some(rebuilder) = rebuilder.as_mut().filter(|rebuilder| rebuilder.knows_file()) else { return Ok(()) };
+    if has_bucket(session)? || ownership.compare(session) != Ok(Comparison::Unrelated) {
+        return Ok(());
+    }
+    rebuilder.require("the store has lost its history");
+    Err(Failure::new(Kind::NotFound, "the store must be rebuilt"))
+}
+
+/// Returns the current errors that a corrupt store can cause.
+fn store_errors(status: &StoreStatus) -> impl Iterator<Item = &str> {
+    let of_capture = Some(&status.capture["last_error"]).filter(|_| status.capture["state"] != "paused");
+    let others = [&status.store["checkpoint_error"], &status.remote["store_corruption"]];
+    let errors = of_capture.into_iter().chain(others).filter_map(Value::as_str);
+    errors.chain(status.failure.as_ref().map(|failure| failure.message.as_str()))
+}
+
+/// Closes a store, and logs messages while its last checkpoint or upload takes long.
+fn close<Sessions>(context: &Context, directory: &Path, sessions: Sessions) {
+    let (context, store) = (context.clone(), directory.display().to_string());
+    let (_closing, closed) = mpsc::channel::<()>();
+    // Without the thread, only the messages are missing.
+    let _ = threads::spawn("maniac-closing", move || {
+        while closed.recv_timeout(CLOSING_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            log(&context, "info", &store, "finishing the last checkpoint or upload");
+        }
+    });
+    drop(sessions);
+}
+
+/// Frees the page cache that SQLite preallocates, which is much of an idle database's memory.
+fn release_cache(session: &Session) -> Result {
+    session.records("PRAGMA shrink_memory", []).map(drop)
+}

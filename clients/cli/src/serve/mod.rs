@@ -1,0 +1,255 @@
+//! `maniac follow` and `maniac serve`: runs the services of a configuration, and reloads it.
+
+pub mod database;
+pub mod mirror;
+pub mod publisher;
+pub mod supervisor;
+pub mod verification;
+
+use std::collections::{BTreeSet, HashSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use maniac_http::Server;
+use maniac_monitor::{Dashboard, Observer};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::json;
+use signal_hook::consts::SIGHUP;
+
+use self::database::{DatabaseService, run_once};
+use self::mirror::MirrorService;
+use self::publisher::PublishService;
+use self::supervisor::{Services, Supervised, Supervisor};
+use self::verification::Schedule;
+use crate::args::{Follow, Serve};
+use crate::config::Config;
+use crate::context::{Context, Session};
+use crate::database::rebuild::RebuildOptions;
+use crate::database::settings::DatabaseSettings;
+use crate::failure::{Failure, Result};
+use crate::monitoring::{DashboardConfig, Observers, ServedStore, location};
+use crate::output::service_log::{ProblemLog, log};
+use crate::signals;
+use crate::stop::Stop;
+
+/// Makes `run` read its configuration file again.
+static RELOAD: AtomicBool = AtomicBool::new(false);
+
+pub fn follow(context: &Context, args: Follow) -> Result {
+    let Follow { file, store, replace, remote, options, retention, enable_wal, rebuild_store, once } = args;
+    let service = DatabaseSettings {
+        file: Some(file),
+        store,
+        retention,
+        remote,
+        remote_options: options,
+        replaces: replace,
+        enables_wal: enable_wal,
+        rebuild: RebuildOptions { trusts_file: rebuild_store, checks_store: rebuild_store, is_owner: false },
+        ..DatabaseSettings::default()
+    };
+    if !once {
+        return run(context, Config::of(service));
+    }
+    let version = run_once(&service, context)?;
+    context
+        .output
+        .done(&format!("{} has version {version}.", service.directory()?.display()), &json!({"version": version}))
+}
+
+pub fn serve(context: &Context, args: &Serve) -> Result {
+    signals::handle(&[SIGHUP], |_| RELOAD.store(true, Ordering::Relaxed))?;
+    let config = Config::read(&args.config)?;
+    if args.check {
+        config.check_settings(context)?;
+        let result = json!({"databases": config.database.len()});
+        return context.output.done(&format!("{} is valid.", args.config.display()), &result);
+    }
+    run(context, config)
+}
+
+/// Serves until this thread's stop. Succeeds only if the last commits are recorded and uploaded.
+pub fn run(context: &Context, config: Config) -> Result {
+    run_observed(context, config, |_| Ok(()))
+}
+
+/// Like `run`, but first passes the observers of the services to `observe`.
+pub fn run_observed(context: &Context, config: Config, observe: impl FnOnce(Observers) -> Result) -> Result {
+    // A signal must end the retries in order, even before any store is open.
+    Stop::default().enter(|| Session::without_store(context))?;
+    let limit = getrlimit(Resource::Nofile);
+    // macOS has no hard limit, but refuses a soft one above its `OPEN_MAX` (setrlimit(2)).
+    let current = limit.maximum.or(limit.current.max(Some(10_240)));
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
+        log(context, "error", "process", &format!("cannot raise the limit of open files: {error}"));
+    }
+    let (observers, matches) = (Observers::default(), list_matches(&config, &[]));
+    let mut supervisor = Supervisor::new(context, observers.clone());
+    supervisor.update(services(context, &config, &matches)?);
+    observe(observers.clone())?;
+    let mut active = ActiveConfig { context, config, matches, observers, server: None };
+    active.server = active.listen(active.config.dashboard.as_ref())?;
+    supervisor.run(|| active.changes())
+}
+
+/// Returns a service for each section of the configuration, and for each file of a pattern.
+fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<Services> {
+    let (mut services, mut stores, mut files) = (Services::new(), HashSet::new(), HashSet::new());
+    let named = config.database.iter().filter(|service| service.pattern.is_none()).cloned();
+    let patterns = config.database.iter().zip(matches);
+    let matched = patterns.clone().flat_map(|(service, found)| found.files.iter().map(|file| service.for_match(file)));
+    for service in named.chain(matched) {
+        let is_new_file = files.insert(service.file.as_deref().map(location));
+        if (is_new_file || !service.is_match) && stores.insert(location(&service.directory()?)) {
+            services.push(Box::new(DatabaseService::new(context, service)?));
+        }
+    }
+    if let Some(settings) = &config.verify {
+        services.push(Box::new(Schedule::new(context, config, settings)));
+    }
+    for mirror in &config.mirror {
+        services.push(Box::new(MirrorService::new(context, mirror.clone())));
+    }
+    for publish in &config.publish {
+        services.push(Box::new(PublishService::new(context, publish.clone())));
+    }
+    for (service, found) in patterns {
+        if let Some((pattern, failure)) = service.file.as_ref().zip(found.failure.clone()) {
+            services.push(Box::new(FailedListing::new(context, pattern, failure)));
+        }
+    }
+    Ok(services)
+}
+
+/// The files that the pattern of one `[[database]]` matches.
+#[derive(Default, PartialEq)]
+struct Matches {
+    files: BTreeSet<PathBuf>,
+    failure: Option<Failure>,
+}
+
+/// Lists the files of each `[[database]]`. An incomplete listing keeps the `previous` files.
+fn list_matches(config: &Config, previous: &[Matches]) -> Vec<Matches> {
+    let list = |(index, service): (usize, &DatabaseSettings)| {
+        let mut matches = Matches::default();
+        for found in service.pattern.iter().flat_map(|pattern| pattern.list()) {
+            match found {
+                Ok(file) => matches.files.extend([file]),
+                Err(failure) => matches.failure = Some(failure),
+            }
+        }
+        if let Some(previous) = previous.get(index).filter(|_| matches.failure.is_some()) {
+            matches.files.extend(previous.files.iter().cloned());
+        }
+        matches
+    };
+    config.database.iter().enumerate().map(list).collect()
+}
+
+/// The configuration that is being served.
+struct ActiveConfig<'a> {
+    context: &'a Context,
+    config: Config,
+    matches: Vec<Matches>,
+    observers: Observers,
+    server: Option<Server>,
+}
+
+impl ActiveConfig<'_> {
+    /// Returns all services after a reload, or if a pattern matches other files than before.
+    fn changes(&mut self) -> Option<Services> {
+        let path = self.config.path.clone()?;
+        let context = self.context;
+        let log = |level, message: &str| log(context, level, &path.display().to_string(), message);
+        if RELOAD.swap(false, Ordering::Relaxed) && signals::check().is_ok() {
+            match self.reload(&path) {
+                Ok(services) => {
+                    log("info", "reloaded");
+                    return Some(services);
+                }
+                Err(failure) => log("error", &format!("{failure}; the previous configuration stays in effect")),
+            }
+        }
+        let matches = Some(list_matches(&self.config, &self.matches)).filter(|matches| *matches != self.matches)?;
+        let services = services(context, &self.config, &matches).inspect(|_| self.matches = matches);
+        services.inspect_err(|failure| log("error", &failure.to_string())).ok()
+    }
+
+    fn reload(&mut self, path: &Path) -> Result<Services> {
+        let config = Config::read(path)?;
+        config.check_settings(self.context).and_then(|()| config.check_keys())?;
+        let matches = list_matches(&config, &[]);
+        let services = services(self.context, &config, &matches)?;
+        if config.dashboard != self.config.dashboard {
+            // The new server may need the port of the old one.
+            self.server = None;
+            match self.listen(config.dashboard.as_ref()) {
+                Ok(server) => self.server = server,
+                Err(failure) => {
+                    self.server = self.listen(self.config.dashboard.as_ref())?;
+                    return Err(failure);
+                }
+            }
+        }
+        (self.config, self.matches) = (config, matches);
+        Ok(services)
+    }
+
+    fn listen(&self, dashboard: Option<&DashboardConfig>) -> Result<Option<Server>> {
+        let Some(dashboard) = dashboard else { return Ok(None) };
+        let pages = Dashboard::start(self.observers.clone())?;
+        dashboard.listen(self.context, move |request| pages.respond(request)).map(Some)
+    }
+}
+
+/// Stands in for the files that a pattern cannot list, in the log, the health and the exit code.
+struct FailedListing {
+    name: String,
+    failure: Failure,
+    store: ServedStore,
+    log: ProblemLog,
+    /// The stop of all services. Before it, this service ends because the listing has recovered.
+    stop: Stop,
+}
+
+impl FailedListing {
+    fn new(context: &Context, pattern: &Path, cause: Failure) -> FailedListing {
+        let (name, store) = (location(pattern), ServedStore::new(context.database(pattern), false));
+        let failure = Failure::new(cause.kind, format!("cannot list the files of the pattern: {}", cause.message));
+        store.set_failure(Some(failure.clone()));
+        FailedListing { log: ProblemLog::new(context, name.clone()), name, failure, store, stop: Stop::current() }
+    }
+}
+
+impl Supervised for FailedListing {
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn settings(&self) -> String {
+        self.failure.to_string()
+    }
+
+    fn observer(&self) -> Arc<dyn Observer> {
+        Arc::new(self.store.clone())
+    }
+
+    fn start(&mut self) -> Result {
+        Err(self.failure.clone())
+    }
+
+    fn report(&mut self, failure: Failure) -> Result {
+        self.log.set(vec![format!("{failure}; retrying")]);
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>) -> Result {
+        // A directory that does not exist has no commits.
+        if self.stop.is_requested() && !self.failure.is(maniac_base::Kind::NotFound) {
+            Err(self.failure)
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! A `[[publish]]` of `maniac serve`.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::Kind;
+use maniac_monitor::{Observer, StoreReader};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::supervisor::Supervised;
+use crate::args::{EVENT_FORMATS, MISMATCH_POLICIES, Publish, REPLACEMENTS, SNAPSHOT_MODES, TIME_UNITS};
+use crate::context::{Context, Session, source_name};
+use crate::failure::{Failure, Result};
+use crate::monitoring::location;
+use crate::publish::destination::Destination;
+use crate::publish::progress::{Counters, Progress};
+use crate::publish::publisher::Publisher;
+use crate::signals;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The settings, which `docs/events.md` describes.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(transparent)]
+pub struct PublishConfig {
+    pub args: Publish,
+    /// Identifies the publisher in logs and metrics. It has no credentials.
+    #[serde(skip)]
+    pub label: String,
+    /// True if a `[[database]]` follows a file into the store.
+    #[serde(skip)]
+    pub is_followed_here: bool,
+}
+
+impl PublishConfig {
+    /// Makes relative paths start at `directory`, and checks the settings.
+    pub fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
+        let args = &mut self.args;
+        for (setting, value, choices) in [
+            ("snapshot", &args.snapshot, &SNAPSHOT_MODES[..]),
+            ("format", &args.format, &EVENT_FORMATS),
+            ("on_mismatch", &args.on_mismatch, &MISMATCH_POLICIES),
+            ("time_unit", &args.time_unit, &TIME_UNITS),
+            ("replace_by", &args.replace_by, &REPLACEMENTS),
+        ] {
+            if value.as_deref().is_some_and(|value| !choices.contains(&value)) {
+                return Err(format!("needs one of these as its `{setting}`: {}", choices.join(", ")));
+            }
+        }
+        if args.keyfile.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+            return Err("has an empty `keyfile`".into());
+        }
+        let kind =
+            source_name(&args.store).map_err(|failure| format!("has an invalid `store`: {}", failure.message))?.kind;
+        for relative in args.keyfile.iter_mut().chain((!kind.is_remote()).then_some(&mut args.store)) {
+            *relative = directory.join(&*relative);
+        }
+        let destination = match Destination::parse(&args.url) {
+            Err(failure) => return Err(format!("has an invalid `url`: {}", failure.message)),
+            Ok(Destination::Stdout) => return Err("cannot resume on standard output: give a file or a broker".into()),
+            Ok(Destination::File(path)) => {
+                args.url = location(&directory.join(path));
+                args.url.clone()
+            }
+            Ok(broker) => broker.to_string(),
+        };
+        self.label = format!("{} to {destination}", args.name.clone().unwrap_or_else(|| location(&args.store)));
+        Ok(())
+    }
+}
+
+/// A publisher under the supervisor. It works in the thread that starts it.
+#[derive(Clone)]
+pub struct PublishService {
+    config: PublishConfig,
+    context: Context,
+    progress: Progress,
+    /// The position that the last attempt has reached.
+    position: Option<String>,
+}
+
+impl PublishService {
+    pub fn new(context: &Context, config: PublishConfig) -> PublishService {
+        let context = context.with_key(config.args.keyfile.as_ref());
+        PublishService {
+            progress: Progress::new(&context, Some(config.label.clone())),
+            config,
+            context,
+            position: None,
+        }
+    }
+
+    fn has_commit(&self) -> Result<bool> {
+        Ok(Session::new(self.context.locate(&self.config.args.store)?.read(None, None)?).head()? != 0)
+    }
+
+    /// Returns the age of the first version after `version`, or 0 if there is none.
+    fn lag_ms(&self, version: i64) -> Result<Value> {
+        const LAG: &str = "SELECT ifnull((SELECT max(0, round((julianday() - julianday(time)) * 86400000)) \
+                           FROM maniac_log WHERE version > ? LIMIT 1), 0)";
+        let branch = self.context.locate(&self.config.args.store)?.read(self.config.args.branch.as_deref(), None)?;
+        Session::uninterruptible(branch).value(LAG, [version])
+    }
+}
+
+impl Supervised for PublishService {
+    fn name(&self) -> String {
+        format!("publisher {}", self.config.label)
+    }
+
+    fn settings(&self) -> String {
+        // The path of a default store changes when its file appears, because links are resolved.
+        let store = self.config.args.store.canonicalize().unwrap_or_else(|_| location(&self.config.args.store).into());
+        format!("{:?}", (Publish { store, ..self.config.args.clone() }, self.config.is_followed_here))
+    }
+
+    fn observer(&self) -> Arc<dyn Observer> {
+        Arc::new(self.clone())
+    }
+
+    fn start(&mut self) -> Result {
+        // The snapshot must follow the file's first copy. The database reports why that is late.
+        while self.config.is_followed_here && !self.has_commit().unwrap_or(false) {
+            signals::sleep(POLL_INTERVAL)?;
+        }
+        let mut args = self.config.args.clone();
+        // A retry is not a new start.
+        if args.snapshot.as_deref() == Some("always") && self.progress.counters().events > 0 {
+            args.snapshot = Some("when_needed".into());
+        }
+        let mut publisher = Publisher::open(&self.context, &args, self.progress.clone(), self.position.clone())?;
+        let outcome = publisher.run(&Destination::parse(&args.url)?);
+        let is_fenced = publisher.is_fenced;
+        self.position = publisher.into_position();
+        match outcome {
+            // Two publishers that retried would take the sink from each other forever.
+            Err(failure) if is_fenced => {
+                self.progress.fail(&failure, "restart the service to publish from here again");
+                signals::sleep(Duration::MAX)
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn report(&mut self, failure: Failure) -> Result {
+        self.progress.fail(&failure, "retrying");
+        Ok(())
+    }
+}
+
+impl Observer for PublishService {
+    fn stores(&self) -> Vec<Box<dyn StoreReader>> {
+        Vec::new()
+    }
+
+    fn publishers(&self) -> Vec<Value> {
+        let Counters { version, events, errors, is_connected, problem } = self.progress.counters().clone();
+        let problem = problem.or((!is_connected).then(|| Failure::new(Kind::Busy, "the publisher is starting")));
+        vec![json!({
+            "publisher": self.config.label,
+            "version": version,
+            "lag_ms": version.and_then(|version| self.lag_ms(version).ok()),
+            "events": events,
+            "errors": errors,
+            "error_kind": problem.as_ref().map(|problem| problem.kind.name()),
+            "last_error": problem.map(|problem| problem.message),
+        })]
+    }
+}

@@ -1,0 +1,235 @@
+//! Starts, checks, restarts and replaces services of any kind.
+//!
+//! ```text
+//!   waiting --> starting <--> running --> finishing
+//! ```
+//!
+//! A service has a thread only while it starts or finishes, because those steps may wait for a
+//! bucket or a cluster. The calling thread checks the running ones in rotation.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::time::{Duration, Instant};
+
+use maniac_base::{Backoff, Kind};
+use maniac_disk::threads;
+use maniac_monitor::Observer;
+
+use crate::context::Context;
+use crate::failure::{Failure, Result};
+use crate::monitoring::Observers;
+use crate::output::service_log::log;
+use crate::signals;
+use crate::stop::Stop;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_CHECKS_PER_INTERVAL: usize = 25;
+/// The delay between two starts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
+/// A start delays the next one by at most this time. Parallel starts add up their buffers.
+const START_DELAY: Duration = Duration::from_millis(50);
+
+/// A service. Constructing one must have no effect, because a reload discards the unchanged ones.
+pub trait Supervised: Send {
+    /// Identifies the service. Two services of one name never run at once.
+    fn name(&self) -> String;
+    /// Returns a text that changes if the service must be replaced. It is never shown.
+    fn settings(&self) -> String;
+    /// Returns the source of the service's metrics and health.
+    fn observer(&self) -> Arc<dyn Observer>;
+    /// Starts the service, or continues a start that has failed. A service that needs a thread may
+    /// do all its work here, until `signals::check` fails.
+    fn start(&mut self) -> Result;
+    /// Fails if the service must be closed and started again.
+    fn check(&mut self) -> Result {
+        Ok(())
+    }
+    /// Reports a failure of `start` or `check`. An error stops all services.
+    fn report(&mut self, failure: Failure) -> Result;
+    /// Releases the service's resources after a failed check.
+    fn close(&mut self) {}
+    /// Ends the service, whether or not it has started. New sessions are not interrupted.
+    fn finish(self: Box<Self>) -> Result {
+        Ok(())
+    }
+}
+
+pub type Services = Vec<Box<dyn Supervised>>;
+
+/// A service that has been launched and has not ended.
+struct Launched {
+    settings: String,
+    stop: Stop,
+    observer: Arc<dyn Observer>,
+}
+
+/// The outcome of a service's thread.
+enum Event {
+    Started(Box<dyn Supervised>, Stop),
+    Ended(String, Result),
+}
+
+/// Runs services until the stop of the thread that has created it.
+pub struct Supervisor {
+    context: Context,
+    stop: Stop,
+    observers: Observers,
+    launched: HashMap<String, Launched>,
+    waiting: Services,
+    running: VecDeque<(Box<dyn Supervised>, Stop)>,
+    events: (Sender<Event>, Receiver<Event>),
+    failure: Option<Failure>,
+}
+
+impl Supervisor {
+    /// `observers` will always hold those of the configured services.
+    pub fn new(context: &Context, observers: Observers) -> Supervisor {
+        Supervisor {
+            context: context.clone(),
+            stop: Stop::current().child(),
+            observers,
+            launched: HashMap::new(),
+            waiting: Vec::new(),
+            running: VecDeque::new(),
+            events: mpsc::channel(),
+            failure: None,
+        }
+    }
+
+    /// Sets the services that shall run. Those with unchanged settings are not disturbed.
+    pub fn update(&mut self, services: Services) {
+        let mut obsolete: HashMap<_, _> = self.launched.iter().collect();
+        let mut observers = Vec::new();
+        self.waiting.clear();
+        for service in services {
+            let is_current = |old: &&Launched| {
+                old.settings == service.settings() && (self.stop.is_requested() || !old.stop.is_requested())
+            };
+            if let Some(old) = self.launched.get(&service.name()).filter(is_current) {
+                obsolete.remove(&service.name());
+                observers.push(old.observer.clone());
+            } else {
+                observers.push(service.observer());
+                self.waiting.push(service);
+            }
+        }
+        obsolete.values().for_each(|old| old.stop.request());
+        self.observers.replace(observers);
+    }
+
+    /// Runs until the stop, and returns the first failure to finish a service. `changes` returns new
+    /// services for `update`. It is called at each check, and once more after the stop.
+    pub fn run(mut self, mut changes: impl FnMut() -> Option<Services>) -> Result {
+        let (mut checked_at, mut is_stopping) = (Instant::now(), false);
+        loop {
+            if !is_stopping && (self.stop.is_requested() || checked_at.elapsed() >= CHECK_INTERVAL) {
+                is_stopping = self.stop.is_requested();
+                changes().into_iter().for_each(|services| self.update(services));
+                self.receive(Duration::ZERO);
+                self.check()?;
+                checked_at = Instant::now();
+            }
+            self.launch()?;
+            self.finish_stopped()?;
+            if is_stopping && self.launched.is_empty() && self.waiting.is_empty() {
+                return self.failure.map_or(Ok(()), Err);
+            } else if is_stopping || !self.waiting.is_empty() {
+                self.receive(START_DELAY);
+            } else {
+                self.stop.sleep(CHECK_INTERVAL);
+            }
+        }
+    }
+
+    /// Starts the waiting services whose predecessors have ended.
+    fn launch(&mut self) -> Result {
+        for service in std::mem::take(&mut self.waiting) {
+            if self.launched.contains_key(&service.name()) {
+                self.waiting.push(service);
+                continue;
+            }
+            let stop = self.stop.child();
+            let launched = Launched { settings: service.settings(), stop: stop.clone(), observer: service.observer() };
+            self.launched.insert(service.name(), launched);
+            self.start(service, stop, None)?;
+            self.receive(START_DELAY);
+        }
+        Ok(())
+    }
+
+    fn start(&self, mut service: Box<dyn Supervised>, stop: Stop, failure: Option<Failure>) -> Result {
+        let all = self.stop.clone();
+        self.spawn(move || match stop.enter(|| without_panic(|| start_with_retries(&mut *service, failure))) {
+            Ok(()) => Event::Started(service, stop),
+            Err(failure) => {
+                all.request();
+                Event::Ended(service.name(), Err(failure))
+            }
+        })
+    }
+
+    fn check(&mut self) -> Result {
+        let due: Vec<_> = self.running.drain(..self.running.len().min(MAX_CHECKS_PER_INTERVAL)).collect();
+        for (mut service, stop) in due {
+            match stop.enter(|| signals::check().and_then(|()| without_panic(|| service.check()))) {
+                Err(failure) if !stop.is_requested() => self.start(service, stop, Some(failure))?,
+                _ => self.running.push_back((service, stop)),
+            }
+        }
+        Ok(())
+    }
+
+    fn finish_stopped(&mut self) -> Result {
+        let stopped;
+        (stopped, self.running) = self.running.drain(..).partition(|(_, stop)| stop.is_requested());
+        stopped.into_iter().try_for_each(|(service, _)| {
+            self.spawn(|| Event::Ended(service.name(), Stop::default().enter(|| without_panic(|| service.finish()))))
+        })
+    }
+
+    fn spawn(&self, work: impl FnOnce() -> Event + Send + 'static) -> Result {
+        let sender = self.events.0.clone();
+        threads::spawn("maniac-service", move || drop(sender.send(work())))?;
+        Ok(())
+    }
+
+    /// Handles the pending events, after waiting up to `timeout` for the first.
+    fn receive(&mut self, mut timeout: Duration) {
+        while let Ok(event) = self.events.1.recv_timeout(std::mem::take(&mut timeout)) {
+            match event {
+                Event::Started(service, stop) => self.running.push_back((service, stop)),
+                Event::Ended(name, outcome) => {
+                    self.launched.remove(&name);
+                    match outcome {
+                        Err(failure) if self.stop.is_requested() && self.failure.is_none() => {
+                            self.failure = Some(failure)
+                        }
+                        Err(failure) => log(&self.context, "error", &name, &failure.to_string()),
+                        Ok(()) => {}
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn without_panic(work: impl FnOnce() -> Result) -> Result {
+    threads::catch(work).map_err(|panic| Failure::new(Kind::Internal, panic)).flatten()
+}
+
+/// Returns when the service has started or is stopped. `failure` is that of its last check.
+fn start_with_retries(service: &mut dyn Supervised, failure: Option<Failure>) -> Result {
+    let (mut failure, mut backoff) = (failure.inspect(|_| service.close()), BACKOFF);
+    while signals::check().is_ok() {
+        if let Some(failure) = failure {
+            service.report(failure)?;
+            if signals::sleep(backoff.next_delay()).is_err() {
+                break;
+            }
+        }
+        let Err(next) = without_panic(|| service.start()) else { break };
+        failure = Some(next);
+    }
+    Ok(())
+}

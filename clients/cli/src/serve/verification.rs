@@ -1,0 +1,113 @@
+//! Runs the verification of a configuration at its interval.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use maniac_base::Backoff;
+use maniac_monitor::{Observer, StoreReader};
+use serde_json::{Value, json};
+
+use super::supervisor::Supervised;
+use crate::config::{Config, VerifySettings};
+use crate::context::Context;
+use crate::failure::{Failure, Result};
+use crate::output::service_log::log;
+use crate::signals;
+use crate::verify::drill::{Drill, databases};
+
+/// The other services get this time to start.
+const START_DELAY: Duration = Duration::from_secs(60);
+/// The delay after a failure. It doubles, because each attempt downloads all backups.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(300), Duration::MAX);
+
+pub struct Schedule {
+    context: Context,
+    config: Config,
+    settings: VerifySettings,
+    status: Arc<Status>,
+}
+
+/// The time of the last success, and the failure since then.
+#[derive(Default)]
+struct Status(Mutex<(Option<SystemTime>, Option<Failure>)>);
+
+impl Status {
+    fn lock(&self) -> MutexGuard<'_, (Option<SystemTime>, Option<Failure>)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Observer for Status {
+    fn stores(&self) -> Vec<Box<dyn StoreReader>> {
+        Vec::new()
+    }
+
+    fn verifications(&self) -> Vec<Value> {
+        let (success, failure) = self.lock().clone();
+        let seconds = success.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok()).unwrap_or_default();
+        vec![json!({"last_success": seconds.as_secs(), "last_error": failure.map(|failure| failure.message)})]
+    }
+}
+
+impl Schedule {
+    pub fn new(context: &Context, config: &Config, settings: &VerifySettings) -> Schedule {
+        Schedule {
+            context: context.clone(),
+            config: config.clone(),
+            settings: settings.clone(),
+            status: Arc::default(),
+        }
+    }
+
+    /// Returns the files whose modification times keep the last success across restarts.
+    fn markers(&self) -> impl Iterator<Item = PathBuf> {
+        let stores = databases(&self.config).into_iter().filter_map(|service| service.ok()?.directory().ok());
+        stores.map(|store| store.join("VERIFIED"))
+    }
+}
+
+impl Supervised for Schedule {
+    fn name(&self) -> String {
+        "verify".into()
+    }
+
+    fn settings(&self) -> String {
+        format!("{:?}", (&self.settings, &self.config.database, &self.config.mirror))
+    }
+
+    fn observer(&self) -> Arc<dyn Observer> {
+        self.status.clone()
+    }
+
+    fn start(&mut self) -> Result {
+        let success = self.markers().filter_map(|marker| marker.metadata().ok()?.modified().ok()).min();
+        self.status.lock().0 = success;
+        let (interval, age) = (self.settings.interval, success.and_then(|time| time.elapsed().ok()));
+        let (mut delay, mut backoff) = (interval.saturating_sub(age.unwrap_or(interval)).max(START_DELAY), BACKOFF);
+        while signals::sleep(delay.min(interval)).is_ok() {
+            let mut drill = Drill::new(self.settings.directory.as_deref());
+            drill.configuration(&self.context, &self.config);
+            if signals::check().is_err() {
+                break;
+            } else if let Err(failure) = drill.finish() {
+                self.report(failure)?;
+                delay = backoff.next_delay();
+                continue;
+            }
+            // Without its marker, a store is only verified earlier after a restart.
+            self.markers().for_each(|marker| drop(fs::write(marker, "\n")));
+            *self.status.lock() = (Some(SystemTime::now()), None);
+            log(&self.context, "info", "verify", "passed");
+            (delay, backoff) = (interval, BACKOFF);
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, failure: Failure) -> Result {
+        log(&self.context, "error", "verify", &failure.to_string());
+        self.status.lock().1 = Some(failure);
+        Ok(())
+    }
+}
