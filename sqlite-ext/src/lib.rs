@@ -13,6 +13,7 @@ mod freshness;
 mod functions;
 mod host_mutexes;
 mod last_error;
+mod routed_table;
 mod session;
 mod tables;
 mod vfs;

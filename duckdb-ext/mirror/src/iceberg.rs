@@ -10,7 +10,7 @@ use maniac_sink::{Connection, Target};
 use maniac_views::stored_view_names;
 
 use crate::apply::applier::{Applier, Generation};
-use crate::bootstrap::predecessor::Definition;
+use crate::predecessor::Definition;
 
 /// The longest time for which a superseded snapshot is kept. It holds files that the lake has
 /// compacted, so it is much shorter than the lake's own retention.

@@ -26,6 +26,7 @@ mod migration;
 mod mirror;
 mod options;
 mod pipeline;
+mod predecessor;
 mod report;
 mod routing;
 pub mod tenants;

@@ -14,7 +14,7 @@ use crate::parse::functions::Functions;
 use crate::parse::parser::Parser;
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::StepPlan;
-use crate::plan::view_plan::{Mode, ViewPlan};
+use crate::view_plan::{Mode, ViewPlan};
 use maniac_host::{Executor, TextRow};
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, ident};

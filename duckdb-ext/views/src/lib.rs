@@ -17,7 +17,9 @@ mod decompose;
 mod fixtures;
 mod maintain;
 mod parse;
+mod partitioned;
 mod plan;
+mod view_plan;
 
 pub use maintain::ddl::{MaterializedView, Readiness};
 pub use maintain::definitions::{ViewDefinitions, stored_view_names};

@@ -10,8 +10,8 @@ use maniac_store::Store;
 use openraft::Membership;
 use parking_lot::Mutex;
 
-use crate::leader::appender::LeaderAppender;
 use crate::membership::{self, Address};
+use crate::storage::appender::LeaderAppender;
 use crate::storage::worker::{Worker, run};
 
 /// A store together with its persistent Raft state: the vote, the membership and the purge point.

@@ -32,12 +32,12 @@ use crate::rebuild::Rebuilder;
 use crate::refs::Refs;
 use crate::replication::source::ReplicationSource;
 use crate::replication::target::ReplicationTarget;
-use crate::replication::upload_state::UploadState;
 use crate::settings::Settings;
 use crate::snapshot::Snapshot;
 use crate::space_guard::SpaceGuard;
 use crate::status::Status;
 use crate::store::Store;
+use crate::upload_state::UploadState;
 
 impl Store {
     /// Returns a branch as it was at version `at`. The snapshot's own version is that of the newest

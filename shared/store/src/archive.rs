@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use crate::epoch::Epoch;
 use crate::error::StoreError;
 use crate::manifests::manifest::Manifest;
-use crate::replication::upload_state::{Remote, UploadState};
 use crate::retention::Retention;
+use crate::upload_state::{Remote, UploadState};
 use crate::version_ref::{VersionRef, time_text};
 
 /// Each downloaded epoch occupies the disk space of its log.

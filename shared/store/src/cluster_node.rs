@@ -7,12 +7,12 @@ use maniac_base::{BranchId, Term, Version};
 use maniac_log::{EntryCopy, Log, LogError, TransactionNote, TruncationCount};
 
 use crate::commit::id::CommitId;
-use crate::commit::tail_reader::{TailItem, TailReader, Visited};
 use crate::commit::write_queue::has_waiters;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::lock::{Task, TaskLock};
 use crate::store::{Cluster, Store};
+use crate::tail_reader::{TailItem, TailReader, Visited};
 
 /// The state of the base version of a transaction that was built on an uncommitted entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

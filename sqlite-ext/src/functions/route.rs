@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::call::Call;
 use crate::connection::router_of;
 use crate::errors::{VfsError, VfsResult};
-use crate::tables::routed;
+use crate::routed_table as routed;
 
 pub fn explain(call: &Call<'_>) -> VfsResult<String> {
     let invalid = || {

@@ -6,7 +6,6 @@ mod history;
 mod origin;
 mod preview;
 mod route_log;
-pub mod routed;
 mod status;
 mod table_function;
 

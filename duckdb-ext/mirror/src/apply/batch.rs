@@ -12,6 +12,7 @@ use maniac_sink::state::VersionChange;
 use maniac_sink::upsert::Outcome;
 use maniac_sink::{Batch, Connection, Sink, versions};
 
+use super::evolution_records as records;
 use crate::apply::context::Context;
 use crate::apply::recovery::Recovery;
 use crate::apply::state::MirrorState;
@@ -23,7 +24,6 @@ use crate::load::stats::WriteStats;
 use crate::load::transform::transform;
 use crate::load::whole_rows::complete;
 use crate::load::{changed_rows, narrow};
-use crate::migration::records;
 
 /// The work that remains of a batch after its schema changes.
 struct RowPlan<'c> {

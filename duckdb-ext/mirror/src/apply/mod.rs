@@ -13,6 +13,7 @@
 pub mod applier;
 mod batch;
 pub mod context;
+pub mod evolution_records;
 pub mod history;
 pub mod history_batch;
 pub mod loader;

@@ -27,7 +27,6 @@ use crate::apply::state::MirrorState;
 use crate::audit::Audit;
 use crate::bootstrap::named_tables;
 use crate::bootstrap::overlay::Overlay;
-use crate::bootstrap::predecessor::Predecessor;
 use crate::bootstrap::salvage::Inspection;
 use crate::bootstrap::{inherit, reload, resume};
 use crate::iceberg::IcebergExport;
@@ -36,6 +35,7 @@ use crate::load::stats::LoadedTable;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
 use crate::pipeline::Pipeline;
+use crate::predecessor::Predecessor;
 use crate::tiers::lake_tier::LakeTier;
 
 /// Resumes the mirror that exists in the target, or creates it by loading all tables at one version

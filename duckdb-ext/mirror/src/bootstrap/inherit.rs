@@ -15,8 +15,8 @@ use crate::apply::history;
 use crate::apply::loader::Progress;
 use crate::apply::mapper::Mapper;
 use crate::apply::state::MirrorState;
-use crate::bootstrap::predecessor::{Definition, Predecessor};
 use crate::bootstrap::resume;
+use crate::predecessor::{Definition, Predecessor};
 
 /// Gives a new mirror its predecessor's views and, with `takes_mappings`, its mappings. Returns
 /// the version of the initial load, which is `start` unless the histories need another one.

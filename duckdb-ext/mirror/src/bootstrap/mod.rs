@@ -10,7 +10,6 @@ pub mod attach;
 mod inherit;
 pub mod named_tables;
 pub mod overlay;
-pub mod predecessor;
 pub mod reload;
 mod resume;
 mod salvage;

@@ -17,10 +17,10 @@ use maniac_views::Functions;
 use crate::apply::applier::Applier;
 use crate::apply::loader::Progress;
 use crate::apply::repair;
-use crate::bootstrap::predecessor::Definition;
 use crate::bootstrap::reload;
 use crate::load::stats::LoadedTable;
 use crate::options::MirrorOptions;
+use crate::predecessor::Definition;
 
 /// The table that holds the rows of a view has one of these before the view's name.
 const VIEW_PREFIXES: [&str; 4] = ["_maniac_view_", "_maniac_sums_", "_maniac_float_view_", "_maniac_float_sums_"];

@@ -15,10 +15,10 @@ use maniac_views::{Functions, Readiness, ViewRequest};
 
 use crate::apply::applier::Applier;
 use crate::apply::context::Context;
+use crate::apply::evolution_records as records;
 use crate::apply::mapper::{Evolution, Stage};
 use crate::apply::{history, loader, remap};
 use crate::load::expressions::{form, name_taken};
-use crate::migration::records;
 use crate::migration::shadow::{Shadow, StepOutcome};
 
 /// An evolution is abandoned after this many failed steps.

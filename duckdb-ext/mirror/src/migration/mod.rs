@@ -7,5 +7,4 @@
 //! Only the request and its stage are stored. After a restart, a shadow table is filled again.
 
 pub mod driver;
-pub mod records;
 mod shadow;

@@ -11,7 +11,7 @@ use maniac_views::{Functions, ViewDefinitions};
 use crate::apply::applier::Applier;
 use crate::apply::history;
 use crate::apply::state::MirrorState;
-use crate::bootstrap::predecessor::Definition;
+use crate::predecessor::Definition;
 
 pub fn update(applier: &mut Applier, hot: &Target) -> Result<()> {
     applier.reconcile()?;

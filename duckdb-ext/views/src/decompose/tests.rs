@@ -1,7 +1,7 @@
 //! Tables of queries with their steps or refusals.
 
 use crate::fixtures::Fixture;
-use crate::plan::view_plan::Mode;
+use crate::view_plan::Mode;
 
 #[test]
 fn queries_become_steps() {

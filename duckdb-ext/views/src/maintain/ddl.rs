@@ -12,7 +12,7 @@ use super::view::{View, ViewRequest, ViewState};
 use crate::plan::float_sum::is_float;
 use crate::plan::statements::verification_query;
 use crate::plan::step_plan::Class;
-use crate::plan::view_plan::ViewPlan;
+use crate::view_plan::ViewPlan;
 use maniac_base::Version;
 use maniac_host::Session;
 use maniac_model::error::{Error, Result};

@@ -10,7 +10,7 @@ use crate::plan::delta::{DELTA, TableDelta, append_delta, create_delta, delta_qu
 use crate::plan::graph::Graph;
 use crate::plan::statements::Statements;
 use crate::plan::step_plan::{Cost, StepPlan};
-use crate::plan::view_plan::{PROJECTED, ViewPlan};
+use crate::view_plan::{PROJECTED, ViewPlan};
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 use maniac_model::source::Value;

@@ -9,10 +9,10 @@ use crate::parse::error::{PlanError, PlanResult};
 use crate::parse::from_item::{Relation, Size};
 use crate::parse::functions::Functions;
 use crate::parse::parser::Parser;
-use crate::plan::partitioned::partitioned;
+use crate::partitioned::partitioned;
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::Class;
-use crate::plan::view_plan::{Mode, ViewPlan};
+use crate::view_plan::{Mode, ViewPlan};
 use maniac_model::schema::{MirrorTable, Tables};
 use maniac_sink::Connection;
 

@@ -8,7 +8,7 @@ use super::catalog::{StoredStep, StoredView};
 use super::freshness::Freshness;
 use super::step::Step;
 use crate::plan::step_plan::Class;
-use crate::plan::view_plan::{Mode, ViewPlan};
+use crate::view_plan::{Mode, ViewPlan};
 use maniac_base::{Backoff, Version};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, sql};

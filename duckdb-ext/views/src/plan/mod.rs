@@ -17,8 +17,6 @@ pub mod split;
 pub mod statements;
 pub mod step_plan;
 pub mod top;
-pub mod view_plan;
 
-pub mod partitioned;
 #[cfg(test)]
 mod tests;

@@ -3,8 +3,8 @@
 use super::delta::{DELTA, TableDelta};
 use super::statements::Statements;
 use super::step_plan::{Class, Shape};
-use super::view_plan::Mode;
 use crate::fixtures::{Fixture, target};
+use crate::view_plan::Mode;
 use maniac_model::sql::Sql;
 
 #[test]

@@ -1,9 +1,5 @@
 //! The leader's write path: write leases, proposals, and appending ahead of Raft.
 
-pub mod appender;
-#[cfg(test)]
-mod appender_tests;
 pub mod lease;
 pub mod lease_cache;
 pub mod proposals;
-pub mod watchers;

@@ -26,9 +26,9 @@ use openraft::impls::OneshotResponder;
 use openraft::{ChangeMembers, Instant, Raft};
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::leader::appender::{Leadership, Listener, Outcome};
 use crate::membership::Members;
 use crate::node::Node;
+use crate::storage::appender::{Leadership, Listener, Outcome};
 use crate::storage::point::point;
 use crate::storage::state_machine::StateMachine;
 use crate::types::{Payload, TypeConfig};

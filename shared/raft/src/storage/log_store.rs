@@ -16,7 +16,7 @@ use openraft::type_config::alias::{EntryOf, VoteOf};
 use openraft::{LogState, OptionalSend};
 use parking_lot::Mutex;
 
-use crate::leader::appender::LARGE_APPEND_BYTES;
+use super::appender::LARGE_APPEND_BYTES;
 use crate::node::Node;
 use crate::storage::point::{LogId, log_id, point};
 use crate::storage::reader::{EntryReader, point_at};

@@ -18,10 +18,10 @@ use crate::error::StoreError;
 use crate::followed_file::effective_compression;
 use crate::lock::with_checkpoint_lock;
 use crate::manifests::manifest::Manifest;
-use crate::replication::upload_state::UploadState;
 use crate::retention::Retention;
 use crate::settings::Settings;
 use crate::store::Store;
+use crate::upload_state::UploadState;
 
 /// The files that a garbage collection has removed or would remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

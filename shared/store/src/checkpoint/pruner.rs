@@ -21,17 +21,17 @@ use maniac_log::{CLOCK_TOLERANCE_MS, Log, TARGET_BYTES, segment_path};
 use crate::checkpoint::references::referenced_by;
 use crate::checkpoint::usage::DiskUsage;
 use crate::clock_file::ClockFile;
-use crate::commit::tail_reader::TailReader;
 use crate::epoch::pack_directory;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::limits::Limits;
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
-use crate::replication::upload_state::UploadState;
 use crate::retention::{Retention, STEPS};
 use crate::size_limits::SizeLimits;
+use crate::tail_reader::TailReader;
 use crate::time_search::confirmed_time;
+use crate::upload_state::UploadState;
 
 /// Checkpoints are kept this long, because another program may be copying the directory.
 const GRACE_PERIOD_MS: i64 = 60_000;

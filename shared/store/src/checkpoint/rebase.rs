@@ -23,9 +23,9 @@ use crate::checkpoint::trees::{StoredTrees, Update};
 use crate::epoch::Epoch;
 use crate::error::StoreError;
 use crate::manifests::manifest::{Manifest, ManifestFiles, Pin};
-use crate::replication::upload_state::UploadState;
 use crate::snapshot::Snapshot;
 use crate::store::Store;
+use crate::upload_state::UploadState;
 
 /// The number of pages between two checks for cancellation.
 const PIECE: usize = 1 << 14;

@@ -11,7 +11,6 @@ use crate::checkpoint::checkpointer::Checkpointer;
 use crate::cluster_node::ClusterNode;
 use crate::commit::cluster_appender::ClusterAppender;
 use crate::commit::request::{AppendRequest, Appended, ControlEntry, MakeDraft};
-use crate::commit::tail_reader::{Tail, TailReader, Visited};
 use crate::conflict;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
@@ -21,6 +20,7 @@ use crate::snapshot::Snapshot;
 use crate::snapshot::overlay::TailOverlay;
 use crate::store::Store;
 use crate::tail_cache::TailEntry;
+use crate::tail_reader::{Tail, TailReader, Visited};
 
 /// Checks entries for conflicts, appends them to the log and makes them visible.
 ///

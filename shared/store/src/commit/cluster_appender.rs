@@ -21,11 +21,11 @@ use crate::checkpoint::checkpointer::Checkpointer;
 use crate::cluster_node::ClusterNode;
 use crate::commit::id::{CommitId, PendingCommit};
 use crate::commit::request::{AppendRequest, Appended};
-use crate::commit::tail_reader::{Tail, TailReader};
 use crate::conflict;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::store::{Acknowledged, Store};
+use crate::tail_reader::{Tail, TailReader};
 
 /// Proposes an entry to the cluster and determines its outcome.
 pub(crate) struct ClusterAppender<'a> {

@@ -8,7 +8,6 @@ use maniac_log::{Draft, EntryKind, Form, LogError, Stored, TransactionNote};
 use smallvec::SmallVec;
 
 use crate::commit::request::AppendRequest;
-use crate::commit::tail_reader::Tail;
 use crate::commit::transaction::{LARGE_TRANSACTION_PAGES, Transaction};
 use crate::commit::write_lock::WriteLock;
 use crate::conflict;
@@ -16,6 +15,7 @@ use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::index::Index;
 use crate::manifests::catalog;
+use crate::tail_reader::Tail;
 
 /// Larger transactions do not cache their page images, which would evict other pages.
 const MAX_CACHED_IMAGES: usize = 16;

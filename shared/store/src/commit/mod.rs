@@ -9,8 +9,6 @@ pub mod id;
 pub mod lease_wait;
 pub mod pending;
 pub mod request;
-pub mod spill;
-pub mod tail_reader;
 mod time_slice;
 pub mod transaction;
 pub mod write_lock;

@@ -6,9 +6,9 @@ use maniac_base::{BranchId, Version};
 use maniac_log::{Draft, EntryKind, Prepared, TruncationCount};
 
 use crate::commit::id::PendingCommit;
-use crate::commit::tail_reader::Tail;
 use crate::error::StoreError;
 use crate::index::Index;
+use crate::tail_reader::Tail;
 
 pub(crate) type MakeDraft<'a> = Box<dyn FnOnce(&Index, &Tail) -> Result<Draft<'a>, StoreError> + 'a>;
 

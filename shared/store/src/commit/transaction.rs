@@ -14,10 +14,10 @@ use parking_lot::RwLock;
 
 use crate::checkpoint::dictionary::MAX_SAMPLE_BYTES;
 use crate::commit::bulk::{BulkCheckpoint, BulkWrite};
-use crate::commit::spill::SpillFile;
 use crate::error::StoreError;
 use crate::snapshot::delta::Comparison;
 use crate::snapshot::{Snapshot, StoredPage, delta};
+use crate::spill::SpillFile;
 
 /// The most bytes of pages that a [`Transaction::in_background`] keeps in memory.
 pub(crate) const BACKGROUND_BYTES: u64 = 16 << 20;

@@ -4,4 +4,3 @@ pub mod install;
 pub mod partial;
 pub mod source;
 pub mod target;
-pub mod upload_state;

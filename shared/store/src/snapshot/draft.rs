@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use maniac_base::{PageError, PageErrorKind, PageNo, PageSource};
 
 use super::{Draft, Slot, Snapshot, SnapshotState};
-use crate::commit::spill::SpillFile;
 use crate::error::StoreError;
+use crate::spill::SpillFile;
 
 /// Further pages go to a spill file.
 const MEMORY_BYTES: usize = 4 << 20;

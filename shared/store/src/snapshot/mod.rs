@@ -16,11 +16,11 @@ use maniac_chunk::{Packs, Root};
 use maniac_log::{LogError, TruncationCount};
 
 use crate::archive::Reach;
-use crate::commit::spill::SpillFile;
 use crate::epoch::Epoch;
 use crate::error::{StoreError, before_history};
 use crate::index::{Lineage, Origin};
 use crate::snapshot::overlay::TailOverlay;
+use crate::spill::SpillFile;
 use crate::store::Store;
 
 pub use ancestry::MergeBases;

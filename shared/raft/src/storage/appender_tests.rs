@@ -4,7 +4,7 @@ use maniac_base::{Term, Version};
 use maniac_log::{Durability, EntryKind, ReplicaState};
 use maniac_store::{OpenOptions, Store};
 
-use crate::leader::appender::{LeaderAppender, Leadership};
+use super::appender::{LeaderAppender, Leadership};
 use crate::membership;
 
 #[test]

@@ -24,7 +24,7 @@ use maniac_store::{Store, WRITERS_PER_ROUND};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
-use crate::leader::watchers::WriteWatchers;
+use super::watchers::WriteWatchers;
 
 /// A larger append takes too long to run under the appender's lock or on the runtime's thread.
 pub const LARGE_APPEND_BYTES: usize = 1 << 20;

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use super::affected_keys::AffectedKeys;
-use super::column::Column;
-use super::delta::{DELTA, WEIGHT};
-use super::graph::{Graph, Projection};
-use super::planner::Planner;
-use super::step_plan::{Class, RUNS_ON_READ, StepPlan};
 use crate::decompose::{Freedom, decompose};
 use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::from_item::{Relation, Size};
 use crate::parse::functions::{FunctionKind, calls, check_functions};
 use crate::parse::select::PLACEHOLDER;
 use crate::parse::tree::{aliases, has_collation, has_table_function, items, rewrite_method_calls, text};
+use crate::plan::affected_keys::AffectedKeys;
+use crate::plan::column::Column;
+use crate::plan::delta::{DELTA, WEIGHT};
+use crate::plan::graph::{Graph, Projection};
+use crate::plan::planner::Planner;
+use crate::plan::step_plan::{Class, RUNS_ON_READ, StepPlan};
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::Target;

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::column::stored_type;
-use super::graph::{Graph, HiddenStep, Projection};
-use super::planner::Planner;
-use super::step_plan::{Class, Shape, StepPlan};
 use super::view_plan::ViewPlan;
 use crate::parse::error::{PlanError, PlanResult};
 use crate::parse::from_item::Size;
+use crate::plan::column::stored_type;
+use crate::plan::graph::{Graph, HiddenStep, Projection};
+use crate::plan::planner::Planner;
+use crate::plan::step_plan::{Class, Shape, StepPlan};
 use maniac_model::schema::partition_keys;
 use maniac_model::sql::{Sql, ident, sql};
 
