@@ -1,9 +1,11 @@
-"""No circles of files: a file of a crate never needs one that needs it, be it by way of others.
+"""Checks that neither the files of a crate nor its folders import each other in a cycle.
 
-What a file needs are the names that it imports, and the paths in its code, followed through `use` to the file that
-defines them. Calls of methods don't count.
+A file needs the names that it imports and the paths in its code, followed through `use` to the file
+that defines them. Calls of methods do not count. A folder needs a sibling folder if one of its
+files, at any depth, needs a file in that sibling.
 """
 
+import os
 import pathlib
 import re
 import tempfile
@@ -70,12 +72,36 @@ class Crate:
         return {self.definition(module, path) for path in paths} - {module, None}
 
     def circles(self):
-        needs = {module: self.needs(module) for module in self.texts}
-        for between in needs:
-            for found in needs.values():
-                found |= needs[between] if between in found else set()
-        circles = {frozenset(other for other in found if module in needs[other]) for module, found in needs.items()}
-        return sorted(sorted("/".join(module) or "lib" for module in circle) for circle in circles if circle)
+        """Returns each group of files that need each other."""
+        return find_cycles({module: self.needs(module) for module in self.texts})
+
+    def folder_circles(self):
+        """Returns each group of sibling folders that need each other."""
+        folders = {module[:-1] for module in self.texts if len(module) > 1}
+        needs = {folder: set() for folder in folders}
+        for module in self.texts:
+            for needed in self.needs(module):
+                # The two paths part at this depth, so their prefixes up to it are siblings.
+                depth = len(os.path.commonprefix([module, needed])) + 1
+                source = module[:depth]
+                target = needed[:depth]
+                if len(source) == len(target) and {source, target} <= folders:
+                    needs[source].add(target)
+        return find_cycles(needs)
+
+
+def find_cycles(needs):
+    """Returns the names in each cycle of a graph, which maps a module to those that it needs."""
+    reachable = {module: set(needed) for module, needed in needs.items()}
+    for between in reachable:
+        for reached in reachable.values():
+            if between in reached:
+                reached |= reachable[between]
+
+    cycles = set()
+    for module, reached in reachable.items():
+        cycles.add(frozenset(other for other in reached if module in reachable[other]))
+    return sorted(sorted("/".join(module) or "lib" for module in cycle) for cycle in cycles if cycle)
 
 
 class Circles(unittest.TestCase):
@@ -83,8 +109,11 @@ class Circles(unittest.TestCase):
         roots = [f"{folder}/src/{name}.rs" for folder in ("*", "[!.]*/*") for name in ("lib", "main")]
         crates = [root.parent for pattern in roots for root in ROOT.glob(pattern)]
         self.assertIn(ROOT / "clients/cli/src", crates)
-        found = {str(crate.relative_to(ROOT)): Crate(crate).circles() for crate in crates}
-        self.assertEqual({crate: circles for crate, circles in found.items() if circles}, {})
+        for source in crates:
+            with self.subTest(crate=source.relative_to(ROOT)):
+                crate = Crate(source)
+                self.assertEqual(crate.circles(), [])
+                self.assertEqual(crate.folder_circles(), [])
 
     def test_one_is_found_by_way_of_others(self):
         with tempfile.TemporaryDirectory() as folder:
@@ -94,6 +123,24 @@ class Circles(unittest.TestCase):
             (source / "b.rs").write_text("pub struct B(super::c::D);\n")
             (source / "c.rs").write_text("use crate::{C};\npub struct D(C);\n")
             self.assertEqual(Crate(source).circles(), [["a", "b", "c"]])
+
+    def test_folders_can_have_one_although_their_files_have_none(self):
+        files = {
+            "lib.rs": "mod a;\nmod b;\n",
+            "a/mod.rs": "pub mod high;\npub mod low;\n",
+            "a/high.rs": "use crate::b::middle::Middle;\n",
+            "a/low.rs": "pub struct Low;\n",
+            "b/mod.rs": "pub mod middle;\n",
+            "b/middle.rs": "use crate::a::low::Low;\npub struct Middle(Low);\n",
+        }
+        with tempfile.TemporaryDirectory() as folder:
+            source = pathlib.Path(folder)
+            for name, text in files.items():
+                (source / name).parent.mkdir(exist_ok=True)
+                (source / name).write_text(text)
+            crate = Crate(source)
+        self.assertEqual(crate.circles(), [])
+        self.assertEqual(crate.folder_circles(), [["a", "b"]])
 
 
 if __name__ == "__main__":
