@@ -10,6 +10,9 @@ PROTO        := shared/raft/src/transport
 TARGET       := $(shell rustc --print host-tuple 2>/dev/null)
 ARM          := aarch64-unknown-linux-gnu
 MUSL         := $(shell uname -m)-unknown-linux-musl
+LIBRARIES    := -p maniac-sqlite -p maniac-duckdb -p maniac-client
+LINK_DUCKDB  := ln -sfn ../.venv/tools dist/duckdb && ln -sf ../duckdb/duckdb dist/bin/duckdb
+HEADERGEN    := cargo run --locked --manifest-path tools/headergen/Cargo.toml -- $(CURDIR)/clients/c
 MINUTES      := 30
 DENY         := cargo-deny
 DENY_VERSION := 0.20.2
@@ -42,19 +45,19 @@ setup: setup-test-hosts ## install what all tiers of tests need; DRY_RUN=1 only 
 setup-%:
 	@tools/setup.sh $*
 
-# Selecting the workspace and an example gives every crate the features that it has in the tests,
+# The workspace hack and the simulated disk give every crate the features that it has in the tests,
 # so it is compiled once for both.
 build: setup-build ## build both extensions, the command and the C library into dist/, optimised and with assertions
-	cargo build --locked --workspace --lib --example header
-	cargo build --locked --manifest-path clients/Cargo.toml --workspace --bin maniac
+	cargo build --locked $(LIBRARIES) -p maniac-workspace-hack --features maniac-disk/sim --lib
+	cargo build --locked --manifest-path clients/Cargo.toml --workspace --features maniac-disk/sim --bin maniac $(COMMAND_FEATURES)
 	@tools/dist.sh $(BUILD)/debug dist
-	@ln -sfn ../.venv/tools dist/duckdb
+	@$(LINK_DUCKDB)
 
 release: setup-build ## build the same files with full optimisation, for production and benchmarks
-	cargo build --locked --release -p maniac-sqlite -p maniac-duckdb -p maniac-client --lib
+	cargo build --locked --release $(LIBRARIES) --lib
 	cargo build --locked --release --manifest-path clients/Cargo.toml
 	@tools/dist.sh $(BUILD)/release dist
-	@ln -sfn ../.venv/tools dist/duckdb
+	@$(LINK_DUCKDB)
 
 optimized-sqlite: ## replace only the SQLite extension in dist/ with an optimised one, without LTO, to measure a change
 optimized-duckdb: ## do the same for the DuckDB extension
@@ -70,8 +73,10 @@ dist: ## build the packages into dist/packages/TARGET/; TARGET=aarch64-unknown-l
 manual: setup-manual ## build the manual as a website, into dist/manual/
 	$(PYTHON) tools/manual.py dist/manual
 
-demo: setup-demo build ## the main job on real data: 336,776 flights from SQLite through three nodes into a DuckLake
-	$(PYTHON) tools/demo.py
+# The demo publishes no events, so its command is built without the clients for Kafka and NATS.
+demo: setup-demo ## the main job on real data: 336,776 flights from SQLite through three nodes into a DuckLake
+	@$(PYTHON) tools/quiet_build.py $(MAKE) build COMMAND_FEATURES=--no-default-features
+	@$(PYTHON) tools/demo.py
 
 demo-trino: setup-trino build ## Trino answers TPC-H from Iceberg tables while SQLite changes them; needs micromamba
 	$(PYTHON) tools/demo_trino.py
@@ -119,12 +124,12 @@ fix: setup-check ## format, and apply the fixes of clippy and ruff
 	@for w in $(WORKSPACES); do cargo fmt --manifest-path $$w --all && \
 	    (cd $$(dirname $$w) && cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged) || exit 1; done
 
-# The C header is checked in, so that a release build need not link cbindgen.
+# The C header is checked in, so that a build need not compile cbindgen.
 header: ## regenerate clients/c/maniac.h
-	cargo run --locked --example header clients/c/maniac.h
+	$(HEADERGEN) clients/c/maniac.h
 
 header-check:
-	cargo run --locked --example header $(BUILD)/maniac.h
+	$(HEADERGEN) $(BUILD)/maniac.h
 	@diff -u clients/c/maniac.h $(BUILD)/maniac.h || { echo "maniac.h is out of date: run make header"; exit 1; }
 
 # The generated gRPC code is checked in, so that a build needs no protobuf compiler.

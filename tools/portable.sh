@@ -20,7 +20,7 @@ options="--locked --workspace --features maniac-disk/portable"
 # shellcheck disable=SC2086
 {
     cargo clippy --locked -p maniac-disk --all-targets --features portable -- -D warnings
-    cargo build $options --lib --example header
+    cargo build $options --lib --features maniac-disk/sim
     cargo build $options --manifest-path clients/Cargo.toml --bin maniac
     cargo build --locked --workspace --manifest-path sql-tests/torture/Cargo.toml --lib
 }

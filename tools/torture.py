@@ -91,7 +91,7 @@ ICEBERG_RULES = (
     f"'{ROOT}/.venv/bin/python' '{ROOT}/sql-tests/hosts/iceberg_rules.py' '{ROOT}/dist/maniac'"
 )
 COPY_ALL = (
-    "cargo build --locked --workspace --lib --example header --features maniac-sink/copy-all"
+    "cargo build --locked --workspace --lib --features maniac-disk/sim,maniac-sink/copy-all"
     f" && tools/dist.sh '{TARGET}/debug' '{TARGET}/copy-all'"
 )
 
