@@ -1,4 +1,4 @@
-"""A command line kept open: statements go in over a pipe, what it prints comes back. For the demo."""
+"""Drives a `sqlite3` or `duckdb` shell over pipes, for the demos."""
 
 import itertools
 import os
@@ -11,7 +11,7 @@ class Failed(Exception):
 
 
 class Shell:
-    """One `sqlite3` or `duckdb` process. `run` returns what it printed, errors included, without the last line break."""
+    """One `sqlite3` or `duckdb` process, which stays open between statements."""
 
     def __init__(self, program, *arguments, cwd):
         self.name = str(program).rsplit("/", 1)[-1]
@@ -28,6 +28,7 @@ class Shell:
         self.numbers = itertools.count(1)
 
     def run(self, sql):
+        """Returns the output without its last line break. Raises `Failed` after an error."""
         marker = f"@@answered {next(self.numbers)}@@"
         self.process.stdin.write(f'{sql}\n.print "{marker}"\n')
         self.process.stdin.flush()
@@ -44,8 +45,18 @@ class Shell:
             raise Failed(f"{self.name}: {sql}\n{printed}")
         return printed
 
+    def rows(self, sql):
+        """Returns the result of a query, with a list of texts for each row."""
+        printed = self.run(f".mode list\n.separator |\n.headers off\n{sql}")
+        return [line.split("|") for line in printed.splitlines()]
+
+    def number(self, sql):
+        """Returns the integer that is the only result of a query."""
+        [[value]] = self.rows(sql)
+        return int(value)
+
     def timed(self, sql):
-        """What it printed, and the seconds that it took."""
+        """Returns the output, and the seconds that the statements took."""
         start = time.perf_counter()
         printed = self.run(sql)
         return printed, time.perf_counter() - start

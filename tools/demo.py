@@ -1,7 +1,8 @@
-"""`make demo`: flights of a year go from SQLite through three Raft nodes into a DuckLake.
+"""`make demo`: a year of flights goes from SQLite through three Raft nodes into a DuckLake.
 
-Drives the stock `sqlite3` and `duckdb` command lines; everything it does could be typed. What it makes lies in .demo/
-and is recreated each time.
+The demo drives the stock `sqlite3` and `duckdb` shells, and shows the statements that matter. It
+checks each claim before it prints it, and fails otherwise. `demo()` lists the chapters in order.
+Its files are in .demo/, which each run recreates.
 """
 
 import concurrent.futures
@@ -14,6 +15,7 @@ import socket
 import statistics
 import subprocess
 import sys
+import textwrap
 import threading
 import time
 import zipfile
@@ -21,345 +23,512 @@ import zipfile
 from cli import Failed, Shell
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-TOOLS = ROOT / ".venv" / "tools"
+TOOLS = ROOT / ".venv/tools"
 MANIAC = ROOT / "dist/bin/maniac"
-PLACE = ROOT / ".demo"
-NAMES = "abc"
+DIRECTORY = ROOT / ".demo"
+NODES = ("a", "b", "c")
+TIMEOUT_SECONDS = 120
 
-COLUMNS = """year INTEGER, month INTEGER, day INTEGER, dep_time INTEGER, sched_dep_time INTEGER, dep_delay INTEGER,
-  arr_time INTEGER, sched_arr_time INTEGER, arr_delay INTEGER, carrier TEXT, flight INTEGER, tailnum TEXT, origin TEXT,
-  dest TEXT, air_time INTEGER, distance INTEGER, hour INTEGER, minute INTEGER, time_hour DATETIME"""
-# The data writes NA where nothing is known.
-MISSING = {"dep_time", "dep_delay", "arr_time", "arr_delay", "tailnum", "air_time"}
+SCHEMA = """\
+CREATE TABLE airlines(carrier TEXT PRIMARY KEY, name TEXT);
+CREATE TABLE flights(
+  id INTEGER PRIMARY KEY, day DATE, carrier TEXT, flight INTEGER, tailnum TEXT,
+  origin TEXT, dest TEXT, distance INTEGER, dep_delay INTEGER, arr_delay INTEGER);"""
 
-QUESTIONS = [
-    (
-        "Which carriers are late?",
-        """SELECT carrier, count(*) AS flights, round(avg(arr_delay), 1) AS late_min,
-  round(100.0 * sum(arr_delay > 15) / count(arr_delay), 1) AS late_pct
-FROM {flights} GROUP BY carrier ORDER BY late_min DESC LIMIT 5""",
-    ),
-    (
-        "Which routes lose the most time?",
-        """SELECT origin || '-' || dest AS route, count(*) AS flights, sum(arr_delay) AS minutes_lost
-FROM {flights} WHERE arr_delay > 0 GROUP BY ALL ORDER BY minutes_lost DESC LIMIT 5""",
-    ),
-    (
-        "How did the worst hour of the day change over the year?",
-        """WITH hourly AS (
-  SELECT month, hour, avg(dep_delay) AS delay FROM {flights} GROUP BY month, hour),
-ranked AS (
-  SELECT *, row_number() OVER (PARTITION BY month ORDER BY delay DESC) AS place FROM hourly)
-SELECT month, hour AS worst_hour, round(delay, 1) AS delay_min,
-  round(delay - lag(delay) OVER (ORDER BY month), 1) AS change
-FROM ranked WHERE place = 1 ORDER BY month LIMIT 6""",
-    ),
-]
+# The CSV file has NA for an unknown value, which becomes NULL.
+IMPORT_FLIGHTS = """\
+.mode csv
+.import --schema temp flights.csv raw
+INSERT INTO flights
+SELECT rowid, printf('%d-%02d-%02d', year, month, day), carrier, flight, nullif(tailnum, 'NA'),
+  origin, dest, distance, nullif(dep_delay, 'NA'), nullif(arr_delay, 'NA')
+FROM temp.raw;
+DROP TABLE temp.raw;"""
+
+WORST_ROUTES = """\
+SELECT origin, dest, count(*) AS late_flights, sum(arr_delay) AS minutes_lost
+FROM {flights} WHERE arr_delay > 0
+GROUP BY origin, dest ORDER BY minutes_lost DESC LIMIT 3;"""
+
+PUNCTUALITY = """\
+SELECT count(*) AS flights,
+  round(100.0 * sum(arr_delay <= 15) / count(*), 1) AS percent_on_time
+FROM {flights}"""
+
+# The materialized view. SQLite runs the same query, to check the view's rows.
+FLIGHT_FACTS = """\
+SELECT f.day, f.origin, a.name AS airline,
+  count(*) AS flights, sum(f.arr_delay) AS delay
+FROM flights f JOIN airlines a ON a.carrier = f.carrier
+GROUP BY f.day, f.origin, a.name"""
+
+HOW_TO_CONTINUE = """\
+Read the database in SQLite. It accepts no writes now that its nodes have stopped:
+  sqlite3 -cmd '.load dist/maniac' -cmd ".open 'file:.demo/a.maniac?vfs=maniac'"
+Open the lake in DuckDB, and try SELECT * FROM lake.nyc.flight_facts:
+  dist/bin/duckdb -cmd "LOAD 'dist/duckdb/ducklake.duckdb_extension'" \\
+    -cmd "ATTACH 'ducklake:.demo/lake.ducklake' AS lake (READ_ONLY)"
+"""
 
 
 def say(text=""):
-    print(text, flush=True)
+    """Prints indented lines."""
+    print(textwrap.indent(text, "   "), flush=True)
 
 
-def heading(text):
-    say()
-    say(f"== {text}")
+def chapter(title):
+    """Prints a heading."""
+    print(f"\n== {title}", flush=True)
 
 
-def indented(text):
-    for line in text.splitlines():
-        say(f"   {line}")
+def check(is_true, problem):
+    """Ends the demo with the message `problem` unless a claim is true."""
+    if not is_true:
+        raise Failed(problem)
 
 
-@contextlib.contextmanager
-def step(text):
-    """Shows a step, counts its seconds while it runs (on a terminal), and ends the line with its time."""
-    print(f"   {text} ...", end="", flush=True)
-    start = time.perf_counter()
-    done = threading.Event()
-
-    def tick():
-        while not done.wait(1):
-            print(f"\r   {text} ... {time.perf_counter() - start:.0f} s", end="", flush=True)
-
-    if sys.stdout.isatty():
-        threading.Thread(target=tick, daemon=True).start()
-    try:
-        yield
-    finally:
-        done.set()
-    seconds = time.perf_counter() - start
-    print(f"\r   {text} ... done in {seconds:.1f} s" if sys.stdout.isatty() else f" done in {seconds:.1f} s", flush=True)
+def show(shell, sql):
+    """Prints a statement after the prompt of its shell."""
+    prompt = f"{shell.name}> "
+    say(prompt + sql.replace("\n", "\n" + " " * len(prompt)))
 
 
-def sqlite(name):
-    shell = Shell("sqlite3", "-batch", "-init", "/dev/null", cwd=PLACE)
-    shell.run(f".load '{ROOT / 'dist' / 'maniac'}'")
-    shell.run(f".open 'file:{name}.maniac?vfs=maniac'\n.timeout 60000")
-    return shell
-
-
-def duckdb():
-    shell = Shell(TOOLS / "duckdb", "-batch", "-unsigned", "-init", "/dev/null", "olap.db", cwd=PLACE)
-    shell.run(f"LOAD '{TOOLS / 'ducklake.duckdb_extension'}'; LOAD '{ROOT / 'dist' / 'maniac.duckdb_extension'}';")
-    return shell
-
-
-def number(shell, sql):
-    """One number that a query gives, in either command line."""
-    shell.run(".mode list\n.headers off")
-    return int(shell.run(sql).split()[-1])
-
-
-def seconds_until(shell, committed, question, answer):
-    """How long after the commit returned the question has this answer."""
-    while number(shell, question) != answer:
-        if time.perf_counter() - committed > 60:
-            raise Failed(f"DuckDB did not see the change within a minute: {question}")
-    return time.perf_counter() - committed
-
-
-def commit(writer, sql):
-    """Runs it, and returns the time at which it finished."""
-    writer.run(sql)
+def execute(shell, sql):
+    """Shows a statement and runs it. Returns the time at which it finished."""
+    show(shell, sql)
+    shell.run(sql)
     return time.perf_counter()
 
 
-def import_flights(writer):
-    with step("unpacking flights.csv (nycflights13: departures from New York in 2013)"):
-        with zipfile.ZipFile(TOOLS / "flights.csv.zip") as archive:
-            archive.extract("flights.csv", PLACE)
-    names = [part.split()[0] for part in COLUMNS.replace("\n", " ").split(",")]
-    values = ", ".join(f"nullif({name}, 'NA')" if name in MISSING else name for name in names)
-    with step("importing into the store, through the stock sqlite3"):
-        writer.run(f"CREATE TABLE flights(id INTEGER PRIMARY KEY, {COLUMNS});")
-        writer.run(".mode csv\n.import --schema temp flights.csv raw")
-        writer.run(f"INSERT INTO flights SELECT rowid, {values} FROM temp.raw; DROP TABLE temp.raw;")
-    rows = number(writer, "SELECT count(*) FROM flights;")
-    size = sum(file.stat().st_size for file in (PLACE / "a.maniac").rglob("*") if file.is_file())
-    say(f"   {rows:,} flights, store of {size / 1e6:.0f} MB at version {number(writer, 'SELECT maniac_head();')}")
-    return rows
+def query(shell, sql):
+    """Shows a query and its result. Returns the rows that it has shown, as lists of texts."""
+    show(shell, sql)
+    table = shell.run(f".mode box\n.headers on\n{sql}")
+    say(table)
+    lines = [line for line in table.splitlines() if line.startswith("│")]
+    return [[cell.strip() for cell in line.split("│")[1:-1]] for line in lines[1:]]
 
 
-class Cluster:
-    """Three services on free ports. The member a has the data."""
-
-    def __init__(self, stack):
-        self.stack, self.processes = stack, {}
-        free = {name: socket.create_server(("127.0.0.1", 0)) for name in NAMES}
-        self.addresses = {name: f"127.0.0.1:{free[name].getsockname()[1]}" for name in NAMES}
-        members = ", ".join(f'{name} = "{address}"' for name, address in self.addresses.items())
-        for name in NAMES:
-            free[name].close()
-            config = f'[[database]]\nstore = "{name}.maniac"\n[database.cluster]\nname = "{name}"\nseed = "a"\nmembers = {{ {members} }}\n'
-            (PLACE / f"{name}.toml").write_text(config)
-        indented(config)
-
-    def start(self, names):
-        for name in names:
-            with open(PLACE / f"{name}.log", "a") as log:
-                self.processes[name] = self.stack.enter_context(subprocess.Popen([MANIAC, "serve", f"{name}.toml"], cwd=PLACE, stderr=log))
-            self.stack.callback(self.processes[name].terminate)
-        deadline = time.monotonic() + 180
-        for name in names:
-            run = lambda *command: subprocess.run([MANIAC, *command, f"{name}.maniac"], cwd=PLACE, capture_output=True, text=True)
-            while (status := run("cluster", "status")).returncode or (status := run("status")).returncode:
-                if time.monotonic() > deadline:
-                    raise Failed(f"node {name} is not healthy: {status.stderr}")
-                time.sleep(0.3)
-
-    def leader(self, shell):
-        shell.run(".mode list\n.headers off")
-        names = {address: name for name, address in self.addresses.items()}
-        while not (address := shell.run("SELECT address FROM maniac_cluster WHERE role = 'leader';")):
-            time.sleep(0.1)
-        return names[address]
+def wait_until(is_done, goal, pause_seconds=0.002):
+    """Polls the function `is_done`, and fails with a message about `goal` after the timeout."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not is_done():
+        check(time.monotonic() < deadline, f"timed out waiting for {goal}; see .demo/*.log")
+        time.sleep(pause_seconds)
 
 
-def attach(analyst, cluster, rows):
-    url = f"maniac://{','.join(cluster.addresses.values())}/main?cache_dir=cache"
-    analyst.run("ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'lake_files');")
-    with step(f"CALL maniac_attach('maniac://...', lake := 'lake'): initial load of {rows:,} rows"):
-        analyst.run(f"CALL maniac_attach('{url}', schema := 'flights', lake := 'lake'); CALL maniac_wait('flights');")
-    copied = number(analyst, "SELECT count(*) FROM lake.flights.flights;")
-    if copied != rows:
-        raise Failed(f"the mirror has {copied} rows instead of {rows}")
+def milliseconds_until(shell, sql, answer, since):
+    """Repeats a query until it returns `answer`. Returns the milliseconds since `since`."""
+    wait_until(lambda: shell.number(sql) == answer, f"the answer {answer} to {sql}")
+    return (time.perf_counter() - since) * 1000
 
 
-def ask(writer, analyst):
-    writer.run(".mode list")
-    for question, sql in QUESTIONS:
-        say(f"   {question}")
-        analyst.run(".mode box\n.headers on")
-        printed, fast = analyst.timed(sql.format(flights="lake.flights.flights") + ";")
-        indented(printed)
-        _, slow = writer.timed(sql.format(flights="flights").replace("GROUP BY ALL", "GROUP BY 1") + ";")
-        say(f"   DuckDB {fast * 1000:.0f} ms; the same in SQLite {slow * 1000:.0f} ms: {slow / fast:.0f}x")
-        if question != QUESTIONS[-1][0]:
-            say()
+def start_sqlite(*arguments):
+    """Starts a `sqlite3` shell without any extension."""
+    return Shell("sqlite3", "-batch", "-init", "/dev/null", *arguments, cwd=DIRECTORY)
 
 
-def change(writer, analyst):
-    flights = "lake.flights.flights"
-    late = "carrier = 'UA' AND month = 1 AND dep_delay BETWEEN 1 AND 5"
-    changes = [
-        (f"UPDATE flights SET dep_delay = 0 WHERE {late};", late, "updated"),
-        ("DELETE FROM flights WHERE dep_time IS NULL;", "dep_time IS NULL", "deleted"),
-    ]
-    for sql, gone, what in changes:
-        say(f"   sqlite> {sql}")
-        committed = commit(writer, sql)
-        delay = seconds_until(analyst, committed, f"SELECT count(*) FROM {flights} WHERE {gone};", 0)
-        count = number(writer, "SELECT changes();")
-        say(f"   {count:,} rows {what}; DuckDB, open all the while, showed it {delay * 1000:.0f} ms after the commit")
+def open_store(node):
+    """Starts a `sqlite3` shell on the store of a node."""
+    sqlite = start_sqlite()
+    sqlite.run(f".load '{ROOT}/dist/maniac'")
+    sqlite.run(f".open 'file:{node}.maniac?vfs=maniac'")
+    sqlite.run(".timeout 60000")
+    return sqlite
 
 
-def fail_over(cluster, writer, analyst):
-    leader = cluster.leader(writer)
-    survivor, first = sqlite(NAMES.replace(leader, "")[0]), 1_000_000
-    acknowledged, ages, done = [], [], threading.Event()
-
-    def book():
-        while not done.wait(0.02):
-            # The outcome of a failed commit may be unknown, so the statement is idempotent.
-            with contextlib.suppress(Failed):
-                acknowledged.append(commit(survivor, f"INSERT OR IGNORE INTO flights(id, carrier) VALUES ({first + len(acknowledged)}, 'UA');"))
-
-    def observe(bookings):
-        goal, deadline = len(acknowledged) + bookings, time.monotonic() + 120
-        while len(acknowledged) < goal:
-            if time.monotonic() > deadline:
-                raise Failed("the cluster accepts no commits: see .demo/*.log")
-            asked = time.perf_counter()
-            missing = acknowledged[number(analyst, booked):]
-            ages.append(max(0, asked - missing[0]) if missing else 0)
-            time.sleep(0.2)
-
-    booked = f"SELECT count(*) FROM lake.flights.flights WHERE id >= {first};"
-    with concurrent.futures.ThreadPoolExecutor() as pool:
-        booking = pool.submit(book)
-        try:
-            observe(100)
-            say(f"   a follower has added {len(acknowledged)} flights, one at a time; kill -9 of the leader, node {leader}")
-            cluster.processes[leader].kill()
-            observe(150)
-        finally:
-            done.set()
-        booking.result()
-    pause = max(after - before for before, after in itertools.pairwise(acknowledged))
-    say(f"   node {cluster.leader(survivor)} leads now; the writer paused for {pause:.1f} s")
-    say(f"   the lake's lag: median {statistics.median(ages):.1f} s, max {max(ages):.1f} s (tiered := true gives milliseconds)")
-    seconds_until(analyst, time.perf_counter(), booked.replace(";", f" AND id < {first + len(acknowledged)};"), len(acknowledged))
-    say(f"   the lake has all {len(acknowledged)} acknowledged flights")
-    survivor.close()
-    with step(f"node {leader} starts again, and catches up"):
-        cluster.start(leader)
-
-
-def compare(writer):
-    reader = Shell(TOOLS / "duckdb", "-batch", "-init", "/dev/null", cwd=PLACE)
-    reader.run(f"LOAD '{TOOLS / 'ducklake.duckdb_extension'}'; ATTACH 'ducklake:lake.ducklake' AS lake (READ_ONLY);")
-    with step("comparing every value with an export of SQLite's table"):
-        writer.run(".mode csv\n.headers off\n.once expected.csv\nSELECT * FROM main.flights;")
-        reader.run("CREATE VIEW actual AS FROM lake.flights.flights; CREATE TABLE expected AS FROM actual LIMIT 0; COPY expected FROM 'expected.csv' (HEADER false);")
-        differing = number(reader, "SELECT count(*) FROM ((FROM actual EXCEPT ALL FROM expected) UNION ALL (FROM expected EXCEPT ALL FROM actual));")
-    if differing:
-        raise Failed(f"{differing} rows differ between SQLite and the lake")
-    say(f"   all {number(reader, 'SELECT count(*) FROM actual;'):,} rows are equal")
-    reader.close()
-
-
-def branch(writer, analyst):
-    with step("SELECT maniac_branch_create('what_if')"):
-        writer.run("SELECT maniac_branch_create('what_if');")
-    writer.run("ATTACH 'file:a.maniac?vfs=maniac&branch=what_if' AS what_if;")
-    say("   sqlite> DELETE FROM what_if.flights WHERE dep_delay > 60;")
-    writer.run("DELETE FROM what_if.flights WHERE dep_delay > 60;")
-    writer.run(".mode box\n.headers on")
-    indented(
-        writer.run(
-            "SELECT 'main' AS branch, count(*) AS flights, round(avg(dep_delay), 2) AS delay FROM main.flights\n"
-            "UNION ALL SELECT 'what_if', count(*), round(avg(dep_delay), 2) FROM what_if.flights;"
-        )
-    )
-    on_main = number(writer, "SELECT count(*) FROM main.flights;")
-    analyst.run("CALL maniac_wait('flights');")
-    in_lake = number(analyst, "SELECT count(*) FROM lake.flights.flights;")
-    if in_lake != on_main:
-        raise Failed(f"the mirror of main has {in_lake} rows, main has {on_main}")
-    say(f"   the mirror of main still has its {in_lake:,} flights")
+def start_duckdb(*arguments):
+    """Starts a `duckdb` shell that has DuckLake, but not Maniac."""
+    duckdb = Shell(TOOLS / "duckdb", "-batch", "-init", "/dev/null", *arguments, cwd=DIRECTORY)
+    duckdb.run(f"LOAD '{TOOLS}/ducklake.duckdb_extension';")
+    return duckdb
 
 
 def maniac(*arguments):
-    say(f"   $ maniac {shlex.join(arguments)}")
-    printed = subprocess.run([MANIAC, *arguments], cwd=PLACE, check=True, stdout=subprocess.PIPE, text=True).stdout
-    indented(printed)
-    return printed
+    """Shows a `maniac` command and its output, and returns the output."""
+    say(f"$ maniac {shlex.join(arguments)}")
+    result = subprocess.run([MANIAC, *arguments], cwd=DIRECTORY, capture_output=True, text=True)
+    check(result.returncode == 0, result.stderr)
+    say(result.stdout.rstrip())
+    return result.stdout
 
 
-def follow_plain_file(writer, analyst):
-    writer.run("SELECT maniac_export('app.db');")
-    application = Shell("sqlite3", "-batch", "-init", "/dev/null", "app.db", cwd=PLACE)
-    application.run("PRAGMA journal_mode = WAL;")
-    rows = number(application, "SELECT count(*) FROM flights;")
-    with step(f"CALL maniac_attach('app.db'): a store and a mirror of {rows:,} rows"):
-        analyst.run("CALL maniac_attach('app.db');")
-    maniac("query", "app.db", "SELECT count(*) AS flights, median(distance) AS miles FROM flights")
-    heading("A mistake, found and undone while the application runs")
-    mistake = "DELETE FROM flights WHERE carrier = 'HA';"
-    say(f"   sqlite3 without any extension> {mistake}")
-    committed = commit(application, mistake)
-    delay = seconds_until(analyst, committed, "SELECT count(*) FROM app.flights WHERE carrier = 'HA';", 0)
-    say(f"   DuckDB showed it {delay * 1000:.0f} ms after the commit")
-    later = "INSERT INTO flights(carrier, flight) VALUES ('UA', 9999);"
-    say(f"   sqlite3 without any extension> {later}")
-    application.run(later)
-    version = maniac("log", "app.db", "--op", "delete", "--since", "10 minutes ago").split()[0]
-    maniac("show", "app.db", version, "--table", "flights", "--key", "163")
-    maniac("revert", "app.db", version, "--apply")
-    if number(application, "SELECT count(*) FROM flights;") != rows + 1:
-        raise Failed(f"the file does not have its {rows} flights and the later one")
-    seconds_until(analyst, time.perf_counter(), "SELECT count(*) FROM app.flights;", rows + 1)
-    say(f"   the application and DuckDB have all {rows:,} flights again, and the later one")
-    application.close()
+class Cluster:
+    """Three `maniac serve` processes on free ports. They end when `cleanup` is closed."""
+
+    def __init__(self, cleanup):
+        self.cleanup = cleanup
+        self.processes = {}
+        self.addresses = {}
+        # Hold all three ports at once, so that they differ.
+        with contextlib.ExitStack() as listeners:
+            for node in NODES:
+                listener = listeners.enter_context(socket.create_server(("127.0.0.1", 0)))
+                self.addresses[node] = f"127.0.0.1:{listener.getsockname()[1]}"
+
+    def config(self, node):
+        """Returns a node's configuration. The node `a` is the seed: its store has the data."""
+        members = ", ".join(f'{name} = "{address}"' for name, address in self.addresses.items())
+        return (
+            "[[database]]\n"
+            f'store = "{node}.maniac"\n'
+            f'cluster.name = "{node}"\n'
+            'cluster.seed = "a"\n'
+            f"cluster.members = {{ {members} }}"
+        )
+
+    def url(self):
+        """Returns the URL from which DuckDB reads the cluster."""
+        return f"maniac://{','.join(self.addresses.values())}?cache_dir=cache"
+
+    def start(self, *nodes):
+        """Starts nodes, and waits until they are healthy members."""
+        for node in nodes:
+            (DIRECTORY / f"{node}.toml").write_text(self.config(node))
+            with open(DIRECTORY / f"{node}.log", "a") as log:
+                command = [MANIAC, "serve", f"{node}.toml"]
+                process = subprocess.Popen(command, cwd=DIRECTORY, stderr=log)
+            self.processes[node] = self.cleanup.enter_context(process)
+            self.cleanup.callback(process.terminate)
+        for node in nodes:
+            wait_until(lambda: self.is_healthy(node), f"node {node}", pause_seconds=0.2)
+
+    def is_healthy(self, node):
+        """Returns true if a node is a member of the cluster, and reports no problem."""
+        for arguments in (["cluster", "status"], ["status"]):
+            command = [MANIAC, *arguments, f"{node}.maniac"]
+            if subprocess.run(command, cwd=DIRECTORY, capture_output=True).returncode != 0:
+                return False
+        return True
+
+    def leader(self, sqlite):
+        """Returns the name of the leader, as the node of the shell `sqlite` knows it."""
+        sql = "SELECT address FROM maniac_cluster WHERE role = 'leader';"
+        names = {address: node for node, address in self.addresses.items()}
+        rows = []
+
+        def has_leader():
+            rows[:] = sqlite.rows(sql)
+            return len(rows) == 1
+
+        wait_until(has_leader, "a leader", pause_seconds=0.1)
+        return names[rows[0][0]]
 
 
-def demo(stack):
-    start = time.perf_counter()
-    shutil.rmtree(PLACE, ignore_errors=True)
-    PLACE.mkdir()
-    heading("SQLite: a store")
-    writer = sqlite("a")
-    rows = import_flights(writer)
-    heading("Raft: three nodes")
-    cluster = Cluster(stack)
-    with step("maniac serve a.toml, b.toml and c.toml: founding the cluster, and copying the store"):
-        cluster.start(NAMES)
-    heading("DuckDB: the same data in a DuckLake, kept fresh")
-    analyst = duckdb()
-    attach(analyst, cluster, rows)
-    heading("Three questions")
-    ask(writer, analyst)
-    heading("Changes, while DuckDB is open")
-    change(writer, analyst)
-    heading("The leader dies under load")
-    fail_over(cluster, writer, analyst)
-    heading("A branch")
-    branch(writer, analyst)
-    heading("A plain SQLite file, followed without changing its application")
-    follow_plain_file(writer, analyst)
-    analyst.close()
-    heading("The lake, read by a DuckDB without Maniac")
-    compare(writer)
-    writer.close()
+def import_flights(sqlite):
+    """Fills the store with the data set nycflights13."""
+    chapter("SQLite: all departures from New York in 2013")
+    archive_path = (TOOLS / "flights.csv.zip").resolve()
+    with zipfile.ZipFile(archive_path) as archive:
+        archive.extract("flights.csv", DIRECTORY)
+    shutil.copy(archive_path.with_name("airlines.csv"), DIRECTORY)
+
+    show(sqlite, ".load dist/maniac")
+    show(sqlite, ".open 'file:a.maniac?vfs=maniac'")
+    execute(sqlite, SCHEMA)
+    sqlite.run(".import --csv --skip 1 airlines.csv airlines")
+    sqlite.run(IMPORT_FLIGHTS)
+    flights = sqlite.number("SELECT count(*) FROM flights;")
+    airlines = sqlite.number("SELECT count(*) FROM airlines;")
+    say(f"The stock sqlite3 has imported {flights:,} flights of {airlines} airlines.")
+
+
+def found_cluster(cluster, sqlite):
+    """Replicates the store to two more nodes."""
+    chapter("Three nodes: Raft replicates the database")
+    say("$ cat a.toml")
+    say(cluster.config("a"))
+    say("$ maniac serve a.toml & maniac serve b.toml & maniac serve c.toml &")
+    cluster.start(*NODES)
+
+    count = "SELECT count(*) FROM flights;"
+    flights = sqlite.number(count)
+    for node in NODES:
+        with contextlib.closing(open_store(node)) as replica:
+            replica.run("PRAGMA maniac_read = 'linearizable';")
+            check(replica.number(count) == flights, f"node {node} lacks flights")
+    say(f"Each node has the {flights:,} flights, and node {cluster.leader(sqlite)} leads.")
+
+
+def measure_freshness(sqlite, duckdb, table, commits):
+    """Times single commits until `table` has them. Returns the median in milliseconds."""
+    delays = []
+    for number in range(commits):
+        flight_id = sqlite.number("SELECT max(id) + 1 FROM flights;")
+        insert = f"INSERT INTO flights(id, carrier, dep_delay) VALUES ({flight_id}, 'UA', 0);"
+        lookup = f"SELECT count(*) FROM {table} WHERE id = {flight_id};"
+        sqlite.run(insert)
+        committed = time.perf_counter()
+        delays.append(milliseconds_until(duckdb, lookup, 1, since=committed))
+        if number == 0:
+            show(sqlite, insert)
+            show(duckdb, lookup)
+
+    median = statistics.median(delays)
+    timing = f"a median of {median:,.0f} ms, and at most {max(delays):,.0f} ms"
+    say(f"DuckDB found each of {commits} such rows after {timing}.")
+    return median
+
+
+def attach(duckdb, options):
+    """Attaches a mirror of the cluster, whose URL is in DuckDB's variable `url`."""
+    execute(duckdb, f"CALL maniac_attach(getvariable('url'), {options});")
+
+
+def mirror_into_lake(cluster, sqlite, duckdb):
+    """Attaches a mirror in a DuckLake, and asks both engines the same question."""
+    chapter("The lake: DuckDB mirrors the cluster into Parquet files")
+    execute(duckdb, "LOAD '../dist/maniac.duckdb_extension';")
+    # With an absolute path, readers in other directories find the files too.
+    data_path = DIRECTORY / "lake_files"
+    execute(duckdb, f"ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH '{data_path}');")
+    execute(duckdb, f"SET VARIABLE url =\n  '{cluster.url()}';")
+    attach(duckdb, "schema := 'nyc', lake := 'lake'")
+    execute(duckdb, "CALL maniac_wait('nyc');")
+
+    in_lake = WORST_ROUTES.format(flights="lake.nyc.flights")
+    shown = query(duckdb, in_lake)
+    in_sqlite = WORST_ROUTES.format(flights="flights")
+    check(shown == sqlite.rows(in_sqlite), "SQLite and the lake disagree about the routes")
+    _, duckdb_seconds = duckdb.timed(in_lake)
+    _, sqlite_seconds = sqlite.timed(in_sqlite)
+    timing = f"{duckdb_seconds * 1000:.0f} ms, and SQLite {sqlite_seconds * 1000:.0f} ms"
+    say(f"SQLite gives the same answer. DuckDB needs {timing}.")
+
     say()
-    say(f"Done in {time.perf_counter() - start:.0f} s. Everything lies in {PLACE.relative_to(ROOT)}/: read it with")
-    say(f"  sqlite3 -cmd '.load dist/maniac' -cmd \".open 'file:{PLACE.name}/a.maniac?vfs=maniac'\"")
+    say("New commits follow in batches, because each batch costs the lake files and a snapshot.")
+    measure_freshness(sqlite, duckdb, "lake.nyc.flights", commits=3)
+
+
+def add_tiers(sqlite, duckdb):
+    """Attaches the same mirror again with tiers, and measures how fresh it is now."""
+    chapter("Tiers: the same lake, milliseconds behind")
+    say("DuckDB now holds the newest changes itself, and nyc.flights adds them to the lake's rows.")
+    execute(duckdb, "CALL maniac_detach('nyc');")
+    attach(duckdb, "schema := 'nyc', lake := 'lake', tiered := true")
+    duckdb.run("CALL maniac_wait('nyc');")
+    median = measure_freshness(sqlite, duckdb, "nyc.flights", commits=30)
+    check(median < 1000, "the tiered mirror is more than a second behind")
+
+
+def maintain_view(sqlite, duckdb):
+    """Creates a materialized view in the lake, and changes a row that it depends on."""
+    chapter("A materialized view: flight_facts follows each commit")
+    definition = textwrap.indent(FLIGHT_FACTS, "  ")
+    options = "partition_by := ['origin']"
+    execute(duckdb, f"CALL maniac_view('nyc', 'flight_facts', '\n{definition}',\n  {options});")
+    facts = (
+        "SELECT airline, flights, delay FROM nyc.flight_facts\n"
+        "WHERE day = '2013-01-01' AND origin = 'EWR' ORDER BY flights DESC LIMIT 1;"
+    )
+    [[_, _, delay_before]] = query(duckdb, facts)
+
+    execute(sqlite, "UPDATE flights SET arr_delay = arr_delay + 1000 WHERE id = 1;")
+    execute(duckdb, "CALL maniac_wait('nyc');")
+    [[_, _, delay_after]] = query(duckdb, facts)
+    check(int(delay_after) == int(delay_before) + 1000, "the view has missed the update")
+
+
+def change_schema(sqlite, duckdb):
+    """Adds a column in SQLite, and reads it in DuckDB."""
+    chapter("A schema change: the mirror follows by itself")
+    execute(sqlite, "ALTER TABLE flights ADD COLUMN status TEXT;")
+    execute(sqlite, "UPDATE flights SET status = 'cancelled' WHERE dep_delay IS NULL;")
+    cancelled = sqlite.number("SELECT changes();")
+    execute(duckdb, "CALL maniac_wait('nyc');")
+    sql = "SELECT count(*) AS cancelled FROM nyc.flights WHERE status = 'cancelled';"
+    check(query(duckdb, sql) == [[str(cancelled)]], "the mirror lacks the new column's values")
+
+
+def branch_and_merge(sqlite, duckdb):
+    """Cleans the data on a branch, compares it with main in DuckDB, and merges it.
+
+    Returns the numbers of flights before and after the merge.
+    """
+    chapter("A branch: try a change, compare it in DuckDB, and merge it")
+    count = "SELECT count(*) FROM main.flights;"
+    before = sqlite.number(count)
+    execute(sqlite, "SELECT maniac_tag('before_cleanup'), maniac_branch_create('cleanup');")
+    execute(sqlite, "ATTACH 'file:a.maniac?vfs=maniac&branch=cleanup' AS cleanup;")
+    execute(sqlite, "DELETE FROM cleanup.flights WHERE status = 'cancelled';")
+    after = before - sqlite.number("SELECT changes();")
+
+    attach(duckdb, "schema := 'cleanup', branch := 'cleanup'")
+    duckdb.run("CALL maniac_wait('cleanup');")
+    report = PUNCTUALITY.format(flights="flights")
+    sql = f"FROM maniac_all_branches('\n{textwrap.indent(report, '  ')}')\nORDER BY branch;"
+    expected = []
+    for branch in ("cleanup", "main"):
+        [row] = sqlite.rows(PUNCTUALITY.format(flights=f"{branch}.flights") + ";")
+        expected.append([branch, *row])
+    check(query(duckdb, sql) == expected, "the mirrors differ from their branches")
+    duckdb.run("CALL maniac_detach('cleanup');")
+
+    execute(sqlite, "SELECT maniac_merge('cleanup');")
+    sqlite.run("DETACH cleanup;")
+    check(sqlite.number(count) == after, "main lacks the branch's changes")
+    say(f"The merge has removed the {before - after:,} cancelled flights from main.")
+    return before, after
+
+
+def travel_in_time(duckdb, flights_before, flights_after):
+    """Queries the version before the merge beside the newest one."""
+    chapter("Time travel: the table as it was before the merge")
+    execute(duckdb, "CALL maniac_wait('nyc');")
+    sql = (
+        "SELECT past.flights AS before_cleanup, (SELECT count(*) FROM nyc.flights) AS now\n"
+        "FROM maniac_query_at('nyc', 'SELECT count(*) AS flights FROM flights',\n"
+        "  at := 'before_cleanup') AS past;"
+    )
+    expected = [[str(flights_before), str(flights_after)]]
+    check(query(duckdb, sql) == expected, "the past or the present has the wrong rows")
+
+
+def kill_leader(cluster, sqlite, duckdb):
+    """Kills the leader while a follower writes, and looks for each acknowledged commit."""
+    chapter("The leader dies under load")
+    leader = cluster.leader(sqlite)
+    follower = next(node for node in NODES if node != leader)
+    writer = open_store(follower)
+    first_id = 1_000_000
+    commit_times = []
+    stop = threading.Event()
+
+    def insert(flight_id):
+        # A failed commit may still take effect, so its retry must be idempotent.
+        return f"INSERT OR IGNORE INTO flights(id, carrier) VALUES ({flight_id}, 'UA');"
+
+    def write():
+        while not stop.wait(0.01):
+            with contextlib.suppress(Failed):
+                writer.run(insert(first_id + len(commit_times)))
+                commit_times.append(time.perf_counter())
+
+    def wait_for_commits(count):
+        goal = len(commit_times) + count
+        wait_until(lambda: len(commit_times) >= goal, "the cluster to accept commits")
+
+    say(f"A writer on node {follower} adds one flight after another:")
+    show(writer, insert(first_id))
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        writing = pool.submit(write)
+        try:
+            wait_for_commits(50)
+            say(f"$ kill -9 {cluster.processes[leader].pid}    # node {leader}, the leader")
+            cluster.processes[leader].kill()
+            wait_for_commits(50)
+        finally:
+            stop.set()
+        writing.result()
+
+    new_leader = cluster.leader(writer)
+    check(new_leader != leader, "the dead node still leads")
+    pause = max(later - earlier for earlier, later in itertools.pairwise(commit_times))
+    say(f"Node {new_leader} leads now. The writer paused for {pause:.1f} s.")
+    writer.close()
+
+    commits = len(commit_times)
+    execute(duckdb, "CALL maniac_wait('nyc');")
+    ids = f"id BETWEEN {first_id} AND {first_id + commits - 1}"
+    mirrored = query(duckdb, f"SELECT count(*) AS added FROM nyc.flights WHERE {ids};")
+    check(mirrored == [[str(commits)]], f"the mirror should have {commits} added flights")
+    say(f"The mirror has each of the {commits} acknowledged commits, once.")
+    cluster.start(leader)
+    say(f"Node {leader} has been restarted, and is healthy again.")
+
+
+def prove_lake(sqlite, duckdb):
+    """Ends the mirror, and compares the lake with SQLite in a DuckDB that lacks Maniac."""
+    chapter("The proof: a DuckDB without Maniac reads the lake")
+    execute(duckdb, "CALL maniac_wait('nyc'); CALL maniac_flush('nyc');")
+    # Only one process at a time can open a lake whose catalog is a DuckDB file.
+    duckdb.close()
+    say("That DuckDB has ended. A new one compares each value with a CSV export from SQLite.")
+    reader = start_duckdb()
+    execute(reader, "ATTACH 'ducklake:lake.ducklake' AS lake (READ_ONLY);")
+
+    sqlite.run("PRAGMA maniac_read = 'linearizable';")
+    sources = {
+        "airlines": "SELECT * FROM airlines",
+        "flights": "SELECT * FROM flights",
+        "flight_facts": FLIGHT_FACTS,
+    }
+    for name, source in sources.items():
+        table = f"lake.nyc.{name}"
+        sqlite.run(f".mode csv\n.headers off\n.once expected.csv\n{source};")
+        reader.run(f"CREATE OR REPLACE TABLE expected AS FROM {table} LIMIT 0;")
+        reader.run("COPY expected FROM 'expected.csv' (HEADER false);")
+        extra = reader.number(f"SELECT count(*) FROM (FROM {table} EXCEPT ALL FROM expected);")
+        missing = reader.number(f"SELECT count(*) FROM (FROM expected EXCEPT ALL FROM {table});")
+        check(extra == 0 and missing == 0, f"{table} has {extra} extra rows, and lacks {missing}")
+        rows = reader.number(f"SELECT count(*) FROM {table};")
+        say(f"{table}: all {rows:,} rows are equal.")
+    reader.close()
+
+
+def undo_in_plain_file(sqlite):
+    """Mirrors a file whose application does not load Maniac, and undoes a mistake in it."""
+    chapter("One more thing: a plain file, whose application stays as it is")
+    sqlite.run("SELECT maniac_export('app.db');")
+    application = start_sqlite("app.db")
+    application.run("PRAGMA journal_mode = WAL;")
+    count = "SELECT count(*) FROM flights;"
+    flights = application.number(count)
+    say("The flights are now in an ordinary app.db, and this sqlite3 has no extension.")
+
+    duckdb = start_duckdb("-unsigned")
+    duckdb.run("LOAD '../dist/maniac.duckdb_extension';")
+    execute(duckdb, "CALL maniac_attach('app.db');")
+    committed = execute(application, "DELETE FROM flights WHERE carrier = 'HA';    -- a mistake")
+    deleted = application.number("SELECT changes();")
+    mirrored = "SELECT count(*) FROM app.flights;"
+    delay = milliseconds_until(duckdb, mirrored, flights - deleted, since=committed)
+    say(f"{deleted} flights are gone, and DuckDB showed that after {delay:.0f} ms.")
+    execute(application, "INSERT INTO flights(carrier, flight) VALUES ('UA', 9999);")
+
+    log = maniac("log", "app.db", "--op", "delete", "--since", "10 minutes ago")
+    version = log.split()[0]
+    maniac("revert", "app.db", version, "--apply")
+    check(application.number(count) == flights + 1, "the file lacks flights after the undo")
+    wait_until(lambda: duckdb.number(mirrored) == flights + 1, "the undo to reach DuckDB")
+    say(f"The application and DuckDB have the {deleted} flights again, and the later one too.")
+    application.close()
+    duckdb.close()
+
+
+def demo(cleanup):
+    """Tells the story. The cluster runs until `cleanup` is closed."""
+    sqlite = open_store("a")
+    cluster = Cluster(cleanup)
+    duckdb = start_duckdb("-unsigned", "olap.db")
+
+    import_flights(sqlite)
+    found_cluster(cluster, sqlite)
+    mirror_into_lake(cluster, sqlite, duckdb)
+    add_tiers(sqlite, duckdb)
+    maintain_view(sqlite, duckdb)
+    change_schema(sqlite, duckdb)
+    flights_before, flights_after = branch_and_merge(sqlite, duckdb)
+    travel_in_time(duckdb, flights_before, flights_after)
+    kill_leader(cluster, sqlite, duckdb)
+    prove_lake(sqlite, duckdb)
+    undo_in_plain_file(sqlite)
+    sqlite.close()
+
+
+def main():
+    """Runs the demo in an empty directory."""
+    start = time.perf_counter()
+    shutil.rmtree(DIRECTORY, ignore_errors=True)
+    DIRECTORY.mkdir()
+    try:
+        with contextlib.ExitStack() as cleanup:
+            demo(cleanup)
+    except Failed as error:
+        sys.exit(f"\ndemo: {error}")
+    chapter(f"Done in {time.perf_counter() - start:.0f} s. The files are in .demo/")
+    say(HOW_TO_CONTINUE)
 
 
 if __name__ == "__main__":
-    try:
-        with contextlib.ExitStack() as services:
-            demo(services)
-    except Failed as error:
-        sys.exit(f"\ndemo: {error}")
+    main()
