@@ -2,8 +2,8 @@
 
 Usage: report.py
 
-In the template performance.md.in, each `{{ call }}` is replaced with the result of a function of
-this file. The README gets the part between the template's two comments.
+In a template, each `{{ call }}` is replaced with the result of a function of this file.
+performance.md.in becomes the page, and figures.md.in goes between the README's two comments.
 """
 
 import pathlib
@@ -71,14 +71,27 @@ def judged(text, is_met):
     return text if is_met else f"{text} (missed)"
 
 
+def delay_ms(mirror, percentile):
+    """Returns the time from a commit to an answer that has it: the lag plus the query's time."""
+    row = f"{mirror}, cluster, 200,"
+    [rate] = values("pipeline", "rate", row)
+    assert rate >= 195, f"the pipeline reached only {rate} commits a second: use an idle machine"
+    [lag] = values("pipeline", f"lag {percentile}, ms", row)
+    [query] = values("pipeline", "query, ms", row)
+    return lag + query
+
+
+def delays(percentile):
+    """Returns a cell for each mirror."""
+    return " | ".join(rounded(delay_ms(mirror, percentile), " ms") for mirror in MIRRORS)
+
+
 def delay_goal(percentile, goal_ms):
-    """Returns the cells of the goal and of each mirror. A delay is the lag plus the query's time."""
+    """Returns the cells of the goal and of each mirror."""
     row = [rounded(goal_ms, " ms")]
     for mirror in MIRRORS:
-        columns = "rate", f"lag {percentile}, ms", "query, ms"
-        [rate], [lag], [query] = (values("pipeline", column, f"{mirror}, cluster, 200,") for column in columns)
-        assert rate >= 195, f"the pipeline reached only {rate} transactions a second: repeat it on an idle machine"
-        row.append(judged(rounded(lag + query, " ms"), lag + query <= goal_ms))
+        delay = delay_ms(mirror, percentile)
+        row.append(judged(rounded(delay, " ms"), delay <= goal_ms))
     return " | ".join(row)
 
 
@@ -100,12 +113,21 @@ def builds():
     return "\n".join(f"| {measured} | {', '.join(names)} |" for measured, names in links.items())
 
 
+def render(template):
+    """Returns the text of a template in bench/, with its figures."""
+    text = (ROOT / "bench" / template).read_text()
+    return re.sub(r"\{\{ (.*?) \}\}", lambda call: eval(call[1]), text)
+
+
 def pages():
     """Returns the text that each page with figures should have, by its path."""
-    template, readme = (ROOT / "bench/performance.md.in").read_text(), ROOT / "README.md"
-    page = re.sub(r"\{\{ (.*?) \}\}", lambda call: eval(call[1]), template)
+    readme = ROOT / "README.md"
     before, after = README_PART.split(readme.read_text())
-    return {ROOT / "docs/performance.md": page, readme: before + README_PART.search(page)[0] + after}
+    figures = f"<!-- figures -->\n\n{render('figures.md.in')}\n<!-- end of figures -->"
+    return {
+        ROOT / "docs/performance.md": render("performance.md.in"),
+        readme: before + figures + after,
+    }
 
 
 if __name__ == "__main__":

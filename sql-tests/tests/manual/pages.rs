@@ -102,6 +102,7 @@ fn run(page: &str) -> usize {
     let text = on_free_ports(&std::fs::read_to_string(workspace_root().join(page)).unwrap(), &ports);
     let text = text.replace("/tmp/maniac-bucket", &directory.path().join("bucket").to_string_lossy());
     let text = text.replace(".venv/tools/ducklake.duckdb_extension", &tools.ducklake.to_string_lossy());
+    let text = text.replace("dist/duckdb/ducklake.duckdb_extension", &tools.ducklake.to_string_lossy());
     // A page shows who leads, and that must hold on a machine that stalls.
     let text = text.replace(r#""listen":"#, r#""election_timeout": "20 seconds", "listen":"#);
     let blocks = blocks(&text);
@@ -159,7 +160,7 @@ fn run(page: &str) -> usize {
 
 #[test]
 fn smoke_readme() {
-    assert_eq!(run("README.md"), 4);
+    assert_eq!(run("README.md"), 8);
 }
 
 #[test]
