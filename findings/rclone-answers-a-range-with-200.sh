@@ -2,7 +2,7 @@
 # `rclone serve s3` 1.73.3 answers a range request with that range and a `Content-Range`, but with the
 # status 200. RFC 9110 requires 206, since 200 means the whole object. Rust's `object_store` therefore
 # fails each range read.
-# Maniac's handling: shared/remote/src/client/transport.rs corrects the status.
+# Maniac's handling: shared/replication/remote/src/client/transport.rs corrects the status.
 set -eu
 dir=$(mktemp -d) pid=
 trap 'kill $pid; wait; rm -rf "$dir"' EXIT

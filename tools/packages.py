@@ -102,7 +102,7 @@ def npm(binaries, staging, output):
 def tarball(binaries, staging, output):
     directory = staging / f"maniac-{VERSION}-{binaries.system}-{binaries.machine}"
     binaries.copy(directory, binaries.libraries)
-    shared = [*CLIENTS.glob("cli/maniac.*"), *CLIENTS.parent.glob("shared/monitor/config/*")]
+    shared = [*CLIENTS.glob("cli/maniac.*"), *CLIENTS.parent.glob("shared/monitoring/monitor/config/*")]
     for folder, files in ("include", binaries.directory.glob("*.h")), ("share/maniac", shared):
         for file in files:
             (directory / folder).mkdir(parents=True, exist_ok=True)

@@ -106,7 +106,7 @@ def find_cycles(needs):
 
 class Circles(unittest.TestCase):
     def test_no_crate_has_any(self):
-        roots = [f"{folder}/src/{name}.rs" for folder in ("*", "[!.]*/*") for name in ("lib", "main")]
+        roots = [f"{folder}/src/{name}.rs" for folder in ("*", "[!.]*/*", "shared/*/*") for name in ("lib", "main")]
         crates = [root.parent for pattern in roots for root in ROOT.glob(pattern)]
         self.assertIn(ROOT / "clients/cli/src", crates)
         for source in crates:

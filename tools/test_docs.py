@@ -57,7 +57,7 @@ def dead_links(page):
 
 
 def missing_sources(page):
-    """Sources that a page names from the top, such as `shared/log/src/entry/`, and that have gone elsewhere."""
+    """Sources that a page names from the top, such as `shared/storage/log/src/entry/`, and that have gone elsewhere."""
     for number, line in prose(page):
         for path in re.findall(r"`([\w./-]+/src/[\w./-]*)`", line):
             if not (ROOT / path).exists():

@@ -6,13 +6,13 @@ import tomllib
 import unittest
 
 ROOT = pathlib.Path(__file__).parent.parent
-MANIFESTS = [path for depth in ("", "[!.]*/", "[!.]*/*/", "sql-tests/*/*/") for path in ROOT.glob(f"{depth}Cargo.toml")]
+MANIFESTS = [path for depth in ("", "[!.]*/", "[!.]*/*/", "shared/*/*/", "sql-tests/*/*/") for path in ROOT.glob(f"{depth}Cargo.toml")]
 
 
 class Manifests(unittest.TestCase):
     def test_every_test_file_is_in_the_one_binary_of_its_crate(self):
         """Cargo silently ignores a file that tests/main.rs does not declare."""
-        self.assertIn(ROOT / "shared/store/Cargo.toml", MANIFESTS)
+        self.assertIn(ROOT / "shared/storage/store/Cargo.toml", MANIFESTS)
         for manifest in MANIFESTS:
             tests = manifest.parent / "tests"
             modules = {path.stem for path in tests.glob("*.rs")} | {path.parent.name for path in tests.glob("*/mod.rs")}

@@ -1,12 +1,12 @@
-"""Checks that only shared/disk/src/os uses interfaces that are specific to an operating system."""
+"""Checks that only shared/common/disk/src/os uses interfaces that are specific to an operating system."""
 
 import pathlib
 import re
 import unittest
 
 ROOT = pathlib.Path(__file__).parent.parent
-OS = ROOT / "shared/disk/src/os"
-SOURCES = ("shared/*/src", "duckdb-ext/src", "duckdb-ext/*/src", "sqlite-ext/src", "sqlite-ext/*/src", "clients/c/src")
+OS = ROOT / "shared/common/disk/src/os"
+SOURCES = ("shared/*/*/src", "duckdb-ext/src", "duckdb-ext/*/src", "sqlite-ext/src", "sqlite-ext/*/src", "clients/c/src")
 SPECIFIC = re.compile(r'\b(?:libc|rustix|nix|memmap2|getrandom)::|\bos::(?:unix|linux|fd)\b|"/(?:proc|sys|dev)/')
 UNIT_TESTS = re.compile(r"#\[cfg\(test\)\]\s*(?:#\[.*\]\s*)*mod \w+ \{")
 STATIC_LOCK = re.compile(r"(?<!#\[cfg\(test\)\]\n)\bstatic (\w+): (?:\w+::)*(?:Mutex|RwLock|LazyLock|OnceLock|Once)\b")
@@ -23,7 +23,7 @@ class Portability(unittest.TestCase):
         found = {path: lines for path in files if not path.stem.endswith("tests") and (lines := specific_lines(path))}
         self.assertIn(OS / "lock.rs", found)
         outside = {str(path.relative_to(ROOT)): lines for path, lines in found.items() if OS not in path.parents}
-        self.assertEqual(outside, {}, "move these calls to shared/disk/src/os")
+        self.assertEqual(outside, {}, "move these calls to shared/common/disk/src/os")
 
     def test_a_forked_child_inherits_no_static_lock(self):
         files = [path for source in SOURCES if "duckdb" not in source for path in ROOT.glob(f"{source}/**/*.rs")]

@@ -55,7 +55,7 @@ class Selection(unittest.TestCase):
         self.assertLess({"catalog_faults", "iceberg", "lakes"}, set(torture.matching("lake")))
         self.assertNotIn("crash", torture.matching("lake"))
         self.assertIn("kill_nine", torture.matching("sql-tests"))
-        self.assertEqual(torture.matching("shared/raft"), ["raft_simulation"])
+        self.assertEqual(torture.matching("shared/replication/raft"), ["raft_simulation"])
 
 
 if __name__ == "__main__":

@@ -28,7 +28,7 @@ from monitored import (
 )
 from polling import eventually
 
-CONFIG = ROOT / "shared/monitor/config"
+CONFIG = ROOT / "shared/monitoring/monitor/config"
 
 
 def health(url, status):

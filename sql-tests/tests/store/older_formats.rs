@@ -1,5 +1,5 @@
-//! The files that release 0.1.0 wrote open and accept changes. `shared/store/tests/formats.rs`
-//! tests that older and newer files are refused.
+//! The files that release 0.1.0 wrote open and accept changes.
+//! `shared/storage/store/tests/formats.rs` tests that older and newer files are refused.
 
 use std::process::Command;
 

@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn the_documented_table_is_this_one() {
-        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/errors.md")).unwrap();
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/errors.md")).unwrap();
         let rows: Vec<&str> =
             page.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| kind")).collect();
         let expected = CODES.iter().map(|codes| {

@@ -2,10 +2,12 @@
 //!
 //! To add a kind:
 //! - Give it a number here, and add it to `ALL`. Use 128 or more if older builds must not skip it.
-//! - Apply it in the store's index (`shared/store/src/index/`).
+//! - Apply it in the store's index (`shared/storage/store/src/index/`).
 //! - If its effect must survive a checkpoint, add that to the manifest.
-//! - If it refers to an older version, handle it in `shared/store/src/checkpoint/pruner.rs`.
-//! - Name it in `maniac_log` (`shared/history/src/relations/log.rs`) and in `docs/format.md`.
+//! - If it refers to an older version, handle it in
+//!   `shared/storage/store/src/checkpoint/pruner.rs`.
+//! - Name it in `maniac_log` (`shared/sqlite/history/src/relations/log.rs`) and in
+//!   `docs/format.md`.
 
 /// The operation that an entry records. The numbers are part of the stored format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
