@@ -8,8 +8,8 @@ use libduckdb_sys as ffi;
 
 use crate::functions;
 use crate::instance::Instance;
-use maniac_host::sessions::{MIRROR_LIMIT, OWN_SESSIONS};
-use maniac_host::{HandleRegistry, Session};
+use maniac_duckdb_host::sessions::{MIRROR_LIMIT, OWN_SESSIONS};
+use maniac_duckdb_host::{HandleRegistry, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::sql;
 
@@ -23,7 +23,7 @@ pub unsafe extern "C" fn maniac_init_c_api(
     access: *const ffi::duckdb_extension_access,
 ) -> bool {
     // SAFETY: guaranteed by the caller.
-    unsafe { maniac_host::load(info, access, MIRROR_LIMIT + OWN_SESSIONS, start) }
+    unsafe { maniac_duckdb_host::load(info, access, MIRROR_LIMIT + OWN_SESSIONS, start) }
 }
 
 /// The settings of the extension's own connections. The results of mappings and views must not

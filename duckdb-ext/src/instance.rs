@@ -14,8 +14,8 @@ use maniac_base::Kind;
 use maniac_disk::threads;
 use parking_lot::Mutex;
 
-use maniac_host::sessions::{MIRROR_LIMIT, Sessions};
-use maniac_host::{Context, HandleRegistry, Prepared, Session, WorkersHeld, busy};
+use maniac_duckdb_host::sessions::{MIRROR_LIMIT, Sessions};
+use maniac_duckdb_host::{Context, HandleRegistry, Prepared, Session, WorkersHeld, busy};
 use maniac_mirror::Mirror;
 use maniac_mirror::tenants::TenantSet;
 use maniac_model::error::{DatabaseCause, Error, Result};
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn a_failed_poll_does_not_release_the_instance() {
-        let failed = |message: &str| Err(maniac_host::database_error(message, ""));
+        let failed = |message: &str| Err(maniac_duckdb_host::database_error(message, ""));
         let fatal = "FATAL Error: Failed: database has been invalidated because of a previous fatal error.";
         for (poll, alone) in [
             (Ok(Some("7".to_string())), true),

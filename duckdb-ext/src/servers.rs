@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maniac_base::Kind;
-use maniac_host::sessions::Sessions;
+use maniac_duckdb_host::sessions::Sessions;
 use maniac_http::{ListenOptions, Request, Response, Server};
 use maniac_mirror::{DesiredState, Mirror, RouteServer};
 use maniac_model::error::{Error, Result};

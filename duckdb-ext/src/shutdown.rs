@@ -1,7 +1,7 @@
 //! Prevents the checkpoint on shutdown, which could overwrite the commits of a later instance.
 //! See docs/design/mirrors.md#closed-instances.
 
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 
 const DISABLE: &str = "PRAGMA disable_checkpoint_on_shutdown";

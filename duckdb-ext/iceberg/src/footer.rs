@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, literals, sql};
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, literal, sql};
 use maniac_sink::{Connection, Target};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use maniac_base::{Kind, Version};
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Joined, Sql, literal, literals, sql};
 use maniac_sink::Pins;

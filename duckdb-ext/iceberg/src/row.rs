@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use maniac_host::{Session, TextRow};
+use maniac_duckdb_host::{Session, TextRow};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Sql;
 

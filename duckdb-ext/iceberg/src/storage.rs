@@ -14,7 +14,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use maniac_base::Kind;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, literal, literals, sql};
 use serde::{Deserialize, Serialize};

@@ -7,8 +7,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
-use maniac_host::sessions::Sessions;
-use maniac_host::{Activity, Args};
+use maniac_duckdb_host::sessions::Sessions;
+use maniac_duckdb_host::{Activity, Args};
 use maniac_iceberg::{Listing, Status};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Identity, Source};

@@ -4,8 +4,8 @@
 //! predecessor of a lost native database. See docs/design/mappings.md#lineage.
 
 use maniac_base::Version;
-use maniac_host::sessions::Lease;
-use maniac_host::{Session, columns};
+use maniac_duckdb_host::sessions::Lease;
+use maniac_duckdb_host::{Session, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::{BACKUP_TABLE, History, Lineage, Mappings, STATE_TABLE};
 use maniac_model::source::Identity;

@@ -1,6 +1,6 @@
 //! Finds the tables of a lake's catalog. See docs/design/lakes.md#schema-pins.
 
-use maniac_host::{Session, quoted_catalog};
+use maniac_duckdb_host::{Session, quoted_catalog};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, literal, sql};
 

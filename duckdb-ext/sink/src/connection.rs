@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Continuity, Locators, Owner, SchemaPin, Target};
-use maniac_host::sessions::Lease;
+use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::{DatabaseCause, Result};
 use maniac_model::source::{Identity, Source};
 use parking_lot::Mutex;

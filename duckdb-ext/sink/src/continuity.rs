@@ -13,7 +13,7 @@
 //! A catalog in a file is replaced while the lake is detached, so its check looks for a new attach.
 
 use maniac_base::Kind;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::source::{Identity, now_ms};
 use maniac_model::sql::{Sql, literal, sql};

@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use maniac_host::{FilterFunction, Handle, NumberSet, Session};
+use maniac_duckdb_host::{FilterFunction, Handle, NumberSet, Session};
 use maniac_model::source::Value;
 use maniac_model::sql::{Sql, sql};
 

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maniac_host::{Session, TextRow};
+use maniac_duckdb_host::{Session, TextRow};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{
     BACKUP_TABLE, COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, OVERLAYS_TABLE, RENAMES_TABLE,

@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use super::netting::{Net, NetTable};
-use maniac_host::{Handle, Session};
+use maniac_duckdb_host::{Handle, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, ColumnType, Fitted, MirrorTable, fit};
 use maniac_model::source::{Row, Value};

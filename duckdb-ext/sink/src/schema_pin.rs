@@ -10,8 +10,8 @@
 use std::sync::Weak;
 
 use maniac_base::Kind;
-use maniac_host::sessions::{Lease, Sessions};
-use maniac_host::{DdlGuard, Session};
+use maniac_duckdb_host::sessions::{Lease, Sessions};
+use maniac_duckdb_host::{DdlGuard, Session};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::sql::{Sql, literal, sql};

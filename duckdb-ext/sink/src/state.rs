@@ -12,7 +12,7 @@ use std::time::Duration;
 use maniac_base::Version;
 
 use super::{Connection, MaintenanceSettings, Owner, Target};
-use maniac_host::{Session, TableWriter, Texts};
+use maniac_duckdb_host::{Session, TableWriter, Texts};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{
     COLUMNS_TABLE, CONFIG_TABLE, Cell, EVOLUTIONS_TABLE, MirrorColumn, MirrorTable, OnMismatch, STATE_TABLE, Selection,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::catalog_location::CatalogLocation;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable, Names, Step, typed_literal};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
@@ -127,9 +127,9 @@ impl Target {
         sql!("{}.{}", self.schema_name(), ident(name))
     }
 
-    /// Returns the [columns](maniac_host::columns) of a table, or `None` if it is missing.
+    /// Returns the [columns](maniac_duckdb_host::columns) of a table, or `None` if it is missing.
     pub fn columns(&self, session: &Session, table: &str) -> Option<Vec<(String, Option<ColumnType>)>> {
-        maniac_host::columns(session, &self.catalog, &self.schema, table)
+        maniac_duckdb_host::columns(session, &self.catalog, &self.schema, table)
     }
 
     /// Returns a FROM item with the schema's rows of `duckdb_tables()` or a similar function, which

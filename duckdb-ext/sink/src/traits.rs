@@ -17,7 +17,7 @@ use super::netting::NetTable;
 use super::state::VersionChange;
 use super::upsert::Outcome;
 use super::{Capabilities, Connection, Fork, MaintenanceRequest, MaintenanceSettings, StepReport, Target};
-use maniac_host::sessions::Lease;
+use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::source::{Commit, Source, TableScan};

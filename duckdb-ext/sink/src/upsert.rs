@@ -8,7 +8,7 @@ use super::key_filter::KeyFilter;
 use super::netting::{Net, NetTable};
 use super::rows_job::{fitted, register_rows};
 use crate::{Connection, Locators};
-use maniac_host::{Session, TableWriter};
+use maniac_duckdb_host::{Session, TableWriter};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, ColumnType, Fitted, MirrorTable, Tables, typed_literal};
 use maniac_model::source::{Row, Value};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::Connection;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::sql::{Sql, ident, sql};
 

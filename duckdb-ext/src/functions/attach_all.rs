@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use maniac_host::sessions::MIRROR_LIMIT;
-use maniac_host::{Args, CatalogCache, Field, Function, Kind, Parameter, Rows};
+use maniac_duckdb_host::sessions::MIRROR_LIMIT;
+use maniac_duckdb_host::{Args, CatalogCache, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::{CombinedViews, Scan, TenantHost, TenantSet};
 use maniac_mirror::{Mirror, WorkerPool};
 use maniac_model::config::Document;

@@ -8,7 +8,7 @@ use maniac_base::Version;
 use super::map::configure;
 use super::materialized_views::make_view;
 use crate::instance::Instance;
-use maniac_host::sessions::Lease;
+use maniac_duckdb_host::sessions::Lease;
 use maniac_mirror::{Mirror, check_deterministic};
 use maniac_model::config::{Config, Document, KeyResult, ViewConfig};
 use maniac_model::error::{Error, Result};

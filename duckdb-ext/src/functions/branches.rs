@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::instance::Instance;
-use maniac_host::{Args, BoundQuery, Kind, Parameter, QueryFunction};
+use maniac_duckdb_host::{Args, BoundQuery, Kind, Parameter, QueryFunction};
 use maniac_mirror::{AllBranchesQuery, BranchDifference};
 use maniac_model::error::{Error, Result};
 

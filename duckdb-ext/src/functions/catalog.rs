@@ -9,7 +9,7 @@ use super::{
     materialized_views, monitor, routing, rows, scan, status, tenants, tiers, time_travel, transaction, verify, views,
 };
 use crate::instance::Instance;
-use maniac_host::{
+use maniac_duckdb_host::{
     Function, Kind, LookupFunction, Parameter, QueryFunction, ScanFunction, Session, bind_hold, register,
     register_filter, register_lookup, register_query, register_row_filter, register_row_function, register_scan,
     register_texts, register_vector,

@@ -14,8 +14,8 @@ use std::time::Duration;
 use maniac_base::Kind;
 use maniac_disk::os::{LocalListener, LocalStream};
 use maniac_disk::threads;
-use maniac_host::sessions::Lease;
-use maniac_host::{Activity, Field, Function, Parameter, Session, busy, is_out_of_memory, without_statement};
+use maniac_duckdb_host::sessions::Lease;
+use maniac_duckdb_host::{Activity, Field, Function, Parameter, Session, busy, is_out_of_memory, without_statement};
 use maniac_mirror::Mirror;
 use maniac_model::error::{DatabaseCause, Error, ErrorClass, Result};
 use maniac_model::sql::{Sql, ident, sql};
@@ -39,8 +39,8 @@ const STACK_BYTES: usize = 8 << 20;
 pub static LISTEN: Function<Instance> = Function {
     name: "_maniac_command_socket",
     description: "Answers the maniac command on a local socket.",
-    parameters: &[Parameter::Positional("name", maniac_host::Kind::Text)],
-    columns: &[("name", maniac_host::Kind::Text)],
+    parameters: &[Parameter::Positional("name", maniac_duckdb_host::Kind::Text)],
+    columns: &[("name", maniac_duckdb_host::Kind::Text)],
     is_long: |_, _| false,
     start: |instance, args| {
         access::check_listening(instance, LISTEN.name)?;

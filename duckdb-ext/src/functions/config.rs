@@ -6,7 +6,7 @@ use std::time::Duration;
 use maniac_base::duration;
 
 use crate::instance::Instance;
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::{BatchOptions, Mirror};
 use maniac_model::config::{Config, ConfigValue, Mode, ViewConfig, resolved_all};
 use maniac_model::error::Result;

@@ -7,7 +7,7 @@ use maniac_base::Version;
 
 use super::tenants;
 use crate::instance::Instance;
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::TenantSet;
 use maniac_mirror::{DesiredState, Mirror, State};
 use maniac_model::error::{Error, Result};

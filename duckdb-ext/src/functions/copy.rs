@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::fill::Filler;
 use crate::instance::Instance;
-use maniac_host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
+use maniac_duckdb_host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use maniac_mirror::{CopyJob, CopyOutput, PastTable};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, ColumnType, class, fit, reason};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::map::{PARAMETERS, mapping_of, mapping_request};
 use super::materialized_views::{functions, refresh_of};
 use crate::instance::Instance;
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::{EvolutionStatus, Pipeline, Stage, State};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Mapping;

@@ -5,7 +5,7 @@
 
 use maniac_sqlite_format::{BlockColumn, BlockFields, Encoding};
 
-use maniac_host::Columns;
+use maniac_duckdb_host::Columns;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, fit_into, is_exact, is_utf8, time};
 use maniac_model::source::{BorrowedValue, RowsView, Value};

@@ -10,7 +10,7 @@ use maniac_store::Store;
 
 use super::store_args::StoreArgs;
 use crate::instance::Instance;
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::AlteredColumn;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::ColumnType;

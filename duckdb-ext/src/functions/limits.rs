@@ -1,8 +1,8 @@
 //! Applies the `[duckdb]` section of a configuration. These settings are shared with the user's
 //! queries, so the memory limit and the number of threads are only ever lowered.
 
-use maniac_host::Session;
-use maniac_host::sessions::Lease;
+use maniac_duckdb_host::Session;
+use maniac_duckdb_host::sessions::Lease;
 use maniac_model::config::{KeyResult, Limits, resolved};
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, literal, sql};

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use maniac_host::{Args, Field, Kind, Parameter, Rows};
+use maniac_duckdb_host::{Args, Field, Kind, Parameter, Rows};
 use maniac_http::{ListenOptions, Request, Response};
 use maniac_model::error::{Error, Result};
 
@@ -22,7 +22,7 @@ pub const PARAMETERS: &[Parameter] = &[
 pub const COLUMNS: &[(&str, Kind)] = &[("url", Kind::Text)];
 
 /// Starts or stops the server of `function`. The instance owns `handler`, which must therefore
-/// refer to it weakly. A handler that calls DuckDB must hold `maniac_host::busy()`.
+/// refer to it weakly. A handler that calls DuckDB must hold `maniac_duckdb_host::busy()`.
 pub fn listen(
     instance: &Instance,
     args: &Args,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::tiers::finish_moves;
 use crate::instance::Instance;
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::InventoryTrigger;
 use maniac_model::error::{Error, Result};
 use maniac_sink::{MaintenanceRequest, MaintenanceStep};

@@ -7,7 +7,7 @@ use maniac_base::Version;
 
 use super::reattach::{COLUMNS, rows};
 use crate::instance::Instance;
-use maniac_host::{Args, Function, Kind, Parameter, Rows};
+use maniac_duckdb_host::{Args, Function, Kind, Parameter, Rows};
 use maniac_mirror::{Applier, CopyProgress, LoadedTable, Mirror, check_deterministic, report_tables};
 use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};

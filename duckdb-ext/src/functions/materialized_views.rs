@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::instance::Instance;
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows, parse_seconds};
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows, parse_seconds};
 use maniac_mirror::{Mirror, State};
 use maniac_model::config::ViewConfig;
 use maniac_model::error::{Error, Result};

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak, mpsc};
 use std::time::{Duration, Instant};
 
 use maniac_disk::threads;
-use maniac_host::{Field, Function, Session, busy};
+use maniac_duckdb_host::{Field, Function, Session, busy};
 use maniac_inspect::StoreTables;
 use maniac_mirror::Mirror;
 use maniac_model::error::{Error, Result};

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::thread;
 
 use maniac_disk::os::path_of_pipe;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 use maniac_route::protocol::Format;

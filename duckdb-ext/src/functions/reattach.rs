@@ -4,17 +4,17 @@
 use std::sync::Arc;
 
 use maniac_base::{Kind, Version, duration};
-use maniac_host::Kind::{Integer, Text};
+use maniac_duckdb_host::Kind::{Integer, Text};
 use parking_lot::Mutex;
 
 use crate::instance::Instance;
-use maniac_host::{Args, Field, Rows, Session};
+use maniac_duckdb_host::{Args, Field, Rows, Session};
 use maniac_mirror::{BatchOptions, LoadedTable, Mirror, MirrorOptions, MirrorSummary, State};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Identity;
 use maniac_sink::Target;
 
-pub const COLUMNS: &[(&str, maniac_host::Kind)] =
+pub const COLUMNS: &[(&str, maniac_duckdb_host::Kind)] =
     &[("table_name", Text), ("rows", Integer), ("version", Integer), ("warnings", Text)];
 
 /// Returns the result of `maniac_attach`, with one row per table.

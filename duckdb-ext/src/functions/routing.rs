@@ -1,6 +1,6 @@
 //! Registers the internal functions that routed queries call.
 
-use maniac_host::{
+use maniac_duckdb_host::{
     ArgumentRow, Session, register_list_function, register_range_check, register_row_function as register,
 };
 use maniac_model::error::Result;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::instance::Instance;
-use maniac_host::{Args, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
+use maniac_duckdb_host::{Args, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, fit};
 use maniac_sink::RowsJob;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::fill::Filler;
 use super::store_args::StoreArgs;
 use crate::instance::Instance;
-use maniac_host::{Args, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
+use maniac_duckdb_host::{Args, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, Names, ValueProfile, show};
 use maniac_model::source::{BorrowedValue, Reader};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::instance::Instance;
 use maniac_disk::threads;
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::{AlteredColumn, MAX_POLL_INTERVAL, Mirror, State};
 use maniac_model::error::Result;
 

@@ -6,7 +6,7 @@ use maniac_store::Store;
 
 use super::access;
 use crate::instance::Instance;
-use maniac_host::Args;
+use maniac_duckdb_host::Args;
 use maniac_model::error::{Error, Result};
 
 /// The store, branch and key file that a call refers to.

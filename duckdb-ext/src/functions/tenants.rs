@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::{Scan, Tenant, TenantMirror, TenantSet};
 use maniac_mirror::{Mirror, State, check_tables};
 use maniac_model::error::{Error, Result};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::map::pairs;
 
 use maniac_base::duration;
-use maniac_host::{Args, Field, Session};
+use maniac_duckdb_host::{Args, Field, Session};
 use maniac_model::config::{ConfigValue, Tiers};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Pairs;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::instance::Instance;
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows, Scan, ScanFunction, ScanPlan, Session};
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows, Scan, ScanFunction, ScanPlan, Session};
 use maniac_mirror::{InventoryTrigger, Mirror};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable};

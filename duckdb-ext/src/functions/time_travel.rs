@@ -7,7 +7,7 @@ use maniac_model::sql::sql;
 use maniac_sink::{history, own_snapshot_filter};
 
 use crate::instance::Instance;
-use maniac_host::{Args, BoundQuery, Kind, LookupFunction, Parameter, QueryFunction};
+use maniac_duckdb_host::{Args, BoundQuery, Kind, LookupFunction, Parameter, QueryFunction};
 use maniac_mirror::{Mirror, PastQuery};
 use maniac_model::error::{Error, Result};
 

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use crate::instance::Instance;
-use maniac_host::{Caller, Field, Function, Kind};
+use maniac_duckdb_host::{Caller, Field, Function, Kind};
 use maniac_model::error::Result;
 
 pub static FLAGS: Function<Instance> = Function {

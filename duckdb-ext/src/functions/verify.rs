@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::Verified;
 use maniac_model::error::Result;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::instance::Instance;
 use maniac_base::Version;
-use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_model::error::Result;
 
 pub static VIEWS: Function<Instance> = Function {

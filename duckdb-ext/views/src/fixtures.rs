@@ -15,7 +15,7 @@ use crate::parse::parser::Parser;
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::StepPlan;
 use crate::view_plan::{Mode, ViewPlan};
-use maniac_host::{Executor, TextRow};
+use maniac_duckdb_host::{Executor, TextRow};
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, ident};
 use maniac_sink::Target;

@@ -13,7 +13,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_host::{Handle, Session};
+use maniac_duckdb_host::{Handle, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, History, MirrorColumn, MirrorTable, OnMismatch, OutputColumn};
 use maniac_model::source::{Commit, Row, Source, Value};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::config::{Config, Document};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Lineage, Mapping, Mappings, MirrorTable, Tables};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_base::{Version, checksum};
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, Selection};
 use maniac_model::source::Commit;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use maniac_host::sessions::Lease;
-use maniac_host::{BackgroundStatement, Handle};
+use maniac_duckdb_host::sessions::Lease;
+use maniac_duckdb_host::{BackgroundStatement, Handle};
 use maniac_model::error::Result;
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::source::{Reader, TableScan};

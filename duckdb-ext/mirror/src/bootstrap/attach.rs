@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 
 use maniac_base::Version;
-use maniac_host::Session;
-use maniac_host::sessions::Lease;
+use maniac_duckdb_host::Session;
+use maniac_duckdb_host::sessions::Lease;
 use maniac_iceberg::prepare_lake;
 use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};

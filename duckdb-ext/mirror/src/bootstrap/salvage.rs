@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use maniac_base::Kind;
-use maniac_host::sessions::Lease;
+use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{COLUMNS_TABLE, CONFIG_TABLE, REJECTS_TABLE, STATE_TABLE, VIEWS_TABLE};
 use maniac_model::sql::sql;

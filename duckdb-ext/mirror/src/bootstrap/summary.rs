@@ -1,7 +1,7 @@
 //! Reads a running mirror's stored options and row counts without involving its worker.
 
 use maniac_base::Version;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::{OnMismatch, Selection, Tables};
 use maniac_sink::state::{self, State};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use maniac_host::sessions::Sessions;
-use maniac_host::{BoundQuery, Fetch, QueryResult};
+use maniac_duckdb_host::sessions::Sessions;
+use maniac_duckdb_host::{BoundQuery, Fetch, QueryResult};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Names;
 use maniac_views::references::{references, replace};

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_host::sessions::Sessions;
-use maniac_host::{BoundQuery, Fetch, QueryResult, Session};
+use maniac_duckdb_host::sessions::Sessions;
+use maniac_duckdb_host::{BoundQuery, Fetch, QueryResult, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable, Names, Tables, fit};
 use maniac_model::source::Value;

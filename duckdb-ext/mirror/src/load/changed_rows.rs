@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_host::{Handle, Session};
+use maniac_duckdb_host::{Handle, Session};
 use maniac_model::schema::{MirrorTable, fit};
 use maniac_model::source::{Row, Source};
 use maniac_model::sql::Sql;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use maniac_base::Version;
-use maniac_host::{Handle, Session};
+use maniac_duckdb_host::{Handle, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable, OnMismatch, ValueProfile};
 use maniac_model::source::{BorrowedValue, Source, TableScan, Value};

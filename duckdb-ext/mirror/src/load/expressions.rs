@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use maniac_host::sessions::Lease;
-use maniac_host::{Session, parse_queries};
+use maniac_duckdb_host::sessions::Lease;
+use maniac_duckdb_host::{Session, parse_queries};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{
     ColumnType, Mapping, MappingError, Mappings, MirrorTable, Names, Projection, keep_widened, map_table, null_on_error,
@@ -199,7 +199,7 @@ fn reason(error: &Error, table: &MirrorTable) -> String {
         let known: Vec<&str> = table.columns.iter().map(|column| column.source.as_str()).collect();
         return format!("{} has no column {column}, only {}", table.source, known.join(", "));
     }
-    maniac_host::without_class(error)
+    maniac_duckdb_host::without_class(error)
 }
 
 /// Returns the names that an expression uses, or why it is not a scalar expression over one row.

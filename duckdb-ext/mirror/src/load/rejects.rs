@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 
 use maniac_base::Version;
-use maniac_host::{Session, TableWriter};
+use maniac_duckdb_host::{Session, TableWriter};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{
     Cell, ColumnType, MirrorColumn, MirrorTable, OnMismatch, REJECTS_TABLE, Tables, class, fit, reason, show,

@@ -1,7 +1,7 @@
 //! Evaluates a mapping's expressions for the rows of a batch, and handles their failures.
 
 use maniac_base::Version;
-use maniac_host::Handle;
+use maniac_duckdb_host::Handle;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, OnMismatch, REJECTS_TABLE};
 use maniac_model::sql::{Sql, literal, sql};

@@ -6,7 +6,7 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use maniac_base::Version;
-use maniac_host::sessions::PendingValue;
+use maniac_duckdb_host::sessions::PendingValue;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, Mappings, MirrorTable, Names, keep_widened};
 use maniac_model::source::now_ms;

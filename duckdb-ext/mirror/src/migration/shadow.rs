@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, OnMismatch};
 use maniac_model::source::{Commit, Reader, Row, Source};

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use maniac_base::Version;
-use maniac_host::sessions::Sessions;
-use maniac_host::{Activity, without_statement};
+use maniac_duckdb_host::sessions::Sessions;
+use maniac_duckdb_host::{Activity, without_statement};
 use maniac_model::error::Error;
 use maniac_route::protocol::{Answer, Refusal, Request};
 use maniac_translate::{RoutedQuery, Untranslatable, relation_of};

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use maniac_disk::os::{LocalListener, LocalStream};
 use maniac_disk::threads;
-use maniac_host::Activity;
-use maniac_host::sessions::Sessions;
+use maniac_duckdb_host::Activity;
+use maniac_duckdb_host::sessions::Sessions;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Identity;
 use maniac_route::StatementText;

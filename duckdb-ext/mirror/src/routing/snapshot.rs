@@ -4,8 +4,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
 use maniac_base::{Kind, Version};
-use maniac_host::sessions::{Lease, Sessions};
-use maniac_host::{Activity, busy, query_values};
+use maniac_duckdb_host::sessions::{Lease, Sessions};
+use maniac_duckdb_host::{Activity, busy, query_values};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{STATE_TABLE, Tables};
 use maniac_model::source::Value;

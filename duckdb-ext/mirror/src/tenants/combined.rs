@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use maniac_base::Version;
-use maniac_host::Session;
-use maniac_host::sessions::Lease;
-use maniac_host::sessions::Sessions;
+use maniac_duckdb_host::Session;
+use maniac_duckdb_host::sessions::Lease;
+use maniac_duckdb_host::sessions::Sessions;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, Names, STATE_TABLE};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{Backoff, Kind};
 use maniac_disk::threads;
-use maniac_host::{CatalogCache, busy};
+use maniac_duckdb_host::{CatalogCache, busy};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::TenantAddress;
 use maniac_sink::Target;

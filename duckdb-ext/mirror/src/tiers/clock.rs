@@ -1,6 +1,6 @@
 //! Rewrites a condition so that it is evaluated at another time.
 
-use maniac_host::{Session, parse_queries, print_query};
+use maniac_duckdb_host::{Session, parse_queries, print_query};
 use maniac_model::error::Result;
 use maniac_model::sql::Sql;
 use serde_json::Value as Json;

@@ -2,7 +2,7 @@
 //! current.
 
 use maniac_base::Version;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{History, MirrorTable};
 use maniac_model::sql::{Joined, Sql, ident, sql};

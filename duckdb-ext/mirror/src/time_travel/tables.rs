@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{History, Mapping, MirrorTable, Names, OnMismatch, Tables, keep_widened};
 use maniac_model::source::Source;

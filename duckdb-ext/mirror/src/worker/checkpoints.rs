@@ -12,8 +12,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use maniac_base::Backoff;
-use maniac_host::Session;
-use maniac_host::sessions::Sessions;
+use maniac_duckdb_host::Session;
+use maniac_duckdb_host::sessions::Sessions;
 use maniac_model::error::Result;
 use maniac_sink::{Wal, indexes};
 

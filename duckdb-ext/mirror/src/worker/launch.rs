@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use maniac_disk::threads;
-use maniac_host::sessions::Sessions;
+use maniac_duckdb_host::sessions::Sessions;
 use maniac_model::error::{Error, Result};
 
 use crate::mirror::Mirror;

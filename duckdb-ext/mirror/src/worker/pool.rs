@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 
 use maniac_disk::os::thread_cpu_time;
 use maniac_disk::threads;
-use maniac_host::drop_unless_exiting;
-use maniac_host::sessions::{Lease, Sessions};
+use maniac_duckdb_host::drop_unless_exiting;
+use maniac_duckdb_host::sessions::{Lease, Sessions};
 use maniac_model::error::{Error, Result};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 

@@ -14,7 +14,7 @@ use super::compaction::COMPACTED;
 use super::files::number;
 use super::snapshots::{current_snapshot, history, own_snapshot_filter};
 use crate::{Connection, MaintenanceSettings};
-use maniac_host::TextRow;
+use maniac_duckdb_host::TextRow;
 use maniac_model::error::Result;
 use maniac_model::sql::sql;
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use crate::Target;
 use crate::tiered::DataFile;
-use maniac_host::{Session, TextRow};
+use maniac_duckdb_host::{Session, TextRow};
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Pairs, Tables};
 use maniac_model::sql::{Joined, Sql, literal, sql};

@@ -2,7 +2,7 @@
 //! do its work. The tables are those of the DuckLake specification, version 1.0.
 
 use maniac_base::Kind;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Joined, Sql, literal, sql};
 

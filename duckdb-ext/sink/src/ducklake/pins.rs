@@ -4,7 +4,7 @@
 //! its time in that schedule is set to the far future. The pins of all mirrors are in one table in
 //! the lake's catalog, because any mirror's `clean` step deletes files of the whole lake.
 
-use maniac_host::{Session, columns};
+use maniac_duckdb_host::{Session, columns};
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, sql};
 

@@ -1,7 +1,7 @@
 //! Sets and checks the settings of DuckDB and DuckLake on which a mirror's writes depend.
 
 use maniac_base::Kind;
-use maniac_host::{Session, TextRow};
+use maniac_duckdb_host::{Session, TextRow};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{AsSql, Sql, literal, sql};
 

@@ -19,7 +19,7 @@ use crate::tiered::TierLink;
 use crate::traits::{Maintain, RowWriter, SchemaWriter, Sink, Transactional};
 use crate::upsert::{self, Outcome, Search};
 use crate::{Batch, Capabilities, Connection, Costs, Drift, Fork, MaintenanceRequest, MaintenanceSettings, StepReport};
-use maniac_host::sessions::Lease;
+use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, STATE_TABLE, Step, Tables};
 use maniac_model::source::{TableScan, Value};

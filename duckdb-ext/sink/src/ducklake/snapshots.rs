@@ -4,7 +4,7 @@ use maniac_base::Version;
 
 use crate::state;
 use crate::{Connection, Target};
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::source::Identity;

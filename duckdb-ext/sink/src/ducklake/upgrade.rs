@@ -10,7 +10,7 @@ use maniac_base::Version;
 use super::snapshots::{history, own_snapshot_filter};
 use crate::state::State;
 use crate::{Connection, Target};
-use maniac_host::{Session, columns};
+use maniac_duckdb_host::{Session, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::source::Identity;

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use crate::forking::Fork;
 use crate::netting::{Net, NetTable};
 use crate::{Connection, Locators, delta, upsert};
-use maniac_host::columns;
+use maniac_duckdb_host::columns;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, FORKS_TABLE, MirrorTable};
 use maniac_model::source::Value;

@@ -16,7 +16,7 @@ use crate::plain_keys::{changes_plain_keys, has_plain_keys};
 use crate::upsert::{Outcome, Search};
 use crate::{Connection, Target, upsert};
 use maniac_base::Version;
-use maniac_host::{Session, columns};
+use maniac_duckdb_host::{Session, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::{FORKS_TABLE, MirrorTable, OVERLAYS_TABLE};
 use maniac_model::sql::{Sql, literal, sql};

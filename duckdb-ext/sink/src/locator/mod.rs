@@ -19,7 +19,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorTable};
 use maniac_model::source::Value;

@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
-use maniac_host::{FilterFunction, RowFilter};
+use maniac_duckdb_host::{FilterFunction, RowFilter};
 use parking_lot::Mutex;
 
 use super::index::HashedRow;

@@ -10,7 +10,7 @@ use crate::Connection;
 use crate::key_filter::KeyFilter;
 use crate::netting::{Net, NetTable};
 use crate::upsert::{self, Outcome, Search};
-use maniac_host::Texts;
+use maniac_duckdb_host::Texts;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorTable, cast_text};
 use maniac_model::source::Value;

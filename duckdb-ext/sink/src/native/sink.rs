@@ -14,7 +14,7 @@ use crate::state::{self, VersionChange};
 use crate::traits::{RowWriter, SchemaWriter, Sink, Transactional};
 use crate::upsert::{self, Outcome};
 use crate::{Batch, Capabilities, Connection, Costs, Drift, Fork};
-use maniac_host::sessions::Lease;
+use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::source::TableScan;

@@ -4,7 +4,7 @@
 //! dropped and created again in the same transaction, so no other connection sees them missing.
 
 use crate::Connection;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, literal, sql};
 

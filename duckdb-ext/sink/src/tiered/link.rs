@@ -11,7 +11,7 @@ use super::inventory::LakeInventory;
 use super::rules::TierRules;
 use super::temperature::AccessTracker;
 use crate::Target;
-use maniac_host::{FilterFunction, NumberSet};
+use maniac_duckdb_host::{FilterFunction, NumberSet};
 use maniac_model::schema::Mappings;
 use maniac_model::source::{SourceTable, now_ms};
 

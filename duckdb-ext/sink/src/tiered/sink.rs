@@ -18,8 +18,8 @@ use crate::tiered::{LakeInventory, LakeTable, ReadCounter, TierLink, TieringKey}
 use crate::traits::{RowWriter, SchemaWriter, Sink, Tier, Transactional};
 use crate::upsert::{Outcome, Search};
 use crate::{Batch, Capabilities, Connection, Drift, Fork, delta};
-use maniac_host::Handle;
-use maniac_host::sessions::Lease;
+use maniac_duckdb_host::Handle;
+use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Step, Tables, fit};
 use maniac_model::source::{Commit, Row, RowChange, Source, TableScan, now_ms};

@@ -4,7 +4,7 @@
 //! index. A lake's maintenance compacts its own tables.
 
 use super::table::numbers;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, sql};
 

@@ -3,7 +3,7 @@
 //! Plans are not stored, because they depend on the version of DuckDB.
 
 use maniac_base::Version;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::VIEWS_TABLE;
 use maniac_model::sql::{Joined, Sql, literal, sql};

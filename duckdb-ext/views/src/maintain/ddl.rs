@@ -14,7 +14,7 @@ use crate::plan::statements::verification_query;
 use crate::plan::step_plan::Class;
 use crate::view_plan::ViewPlan;
 use maniac_base::Version;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Tables, VIEWS_TABLE};
 use maniac_model::sql::{Joined, Sql, ident, sql};

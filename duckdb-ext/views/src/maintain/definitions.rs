@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::catalog::{self, StoredView};
 use super::renames::Renames;
 use super::view::is_shadow_or_old;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_sink::Target;
 

@@ -12,7 +12,7 @@ use super::materialized_views::{MaterializedViews, pending_delta};
 use super::view::{View, ViewState};
 use crate::plan::column::Column;
 use maniac_base::Version;
-use maniac_host::BackgroundStatement;
+use maniac_duckdb_host::BackgroundStatement;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Tables, VIEWS_TABLE};
 use maniac_model::sql::{Joined, Sql, literal, sql};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::parse::references::{references, replace};
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::RENAMES_TABLE;
 use maniac_model::sql::{Sql, ident};

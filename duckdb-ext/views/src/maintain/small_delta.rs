@@ -9,7 +9,7 @@ use crate::plan::affected_keys::{all, round_trips, value_literal};
 use crate::plan::aggregation::{Accumulator, Aggregate, Aggregation};
 use crate::plan::delta::TableDelta;
 use crate::plan::step_plan::Shape;
-use maniac_host::TextRow;
+use maniac_duckdb_host::TextRow;
 use maniac_model::error::Result;
 use maniac_model::sql::{Joined, Sql, sql};
 

@@ -7,7 +7,7 @@ use crate::plan::aggregation::{Aggregate, Aggregation};
 use crate::plan::delta::{append_delta, net_change};
 use crate::plan::statements::{COMPUTED, LOST_EXTREMES, NET, NET_EXPANDED, Statements};
 use crate::plan::step_plan::Shape;
-use maniac_host::Session;
+use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, sql};
 use maniac_sink::KeyFilter;

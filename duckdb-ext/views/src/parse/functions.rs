@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 
 use super::error::{PlanError, PlanResult};
 use super::tree::{arguments, children, columns, items, text};
-use maniac_host::{Executor, Session};
+use maniac_duckdb_host::{Executor, Session};
 use maniac_model::error::Result;
 use maniac_model::sql::Sql;
 

@@ -4,7 +4,7 @@ use serde_json::Value as Json;
 
 use super::error::{PlanError, PlanResult};
 use super::tree::{children_mut, text};
-use maniac_host::{Executor, parse_queries, print_query};
+use maniac_duckdb_host::{Executor, parse_queries, print_query};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Sql;
 

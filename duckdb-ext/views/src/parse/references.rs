@@ -3,7 +3,7 @@
 use serde_json::Value as Json;
 
 use super::tree::{children, items, text};
-use maniac_host::{Session, parse_queries};
+use maniac_duckdb_host::{Session, parse_queries};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, sql};
 

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use maniac_host::{Executor, TextRow};
+use maniac_duckdb_host::{Executor, TextRow};
 use maniac_model::error::Result;
 use maniac_model::sql::{Joined, Sql, literal, sql};
 use maniac_sink::KeyFilter;

@@ -7,7 +7,7 @@ use maniac_model::schema::ColumnType::{BigInt, Varchar};
 use rustc_apfloat::ieee::Double;
 use rustc_apfloat::{Float, FloatConvert};
 
-use maniac_host::{Session, register_row_function};
+use maniac_duckdb_host::{Session, register_row_function};
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, sql};
 

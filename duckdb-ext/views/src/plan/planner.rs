@@ -14,7 +14,7 @@ use crate::parse::parser::Parser;
 use crate::parse::references::tables_in;
 use crate::parse::select::{self, Grouping, PLACEHOLDER, Select};
 use crate::parse::tree::{self, has_table_function, items, normalized, operands, rename_tables, text};
-use maniac_host::{Executor, TextRow};
+use maniac_duckdb_host::{Executor, TextRow};
 use maniac_model::error::{DatabaseCause, Error};
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_sink::Target;
