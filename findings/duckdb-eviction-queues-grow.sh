@@ -2,7 +2,7 @@
 # In DuckDB 1.5.5, small queries make a process grow by tens of megabytes that duckdb_memory() does
 # not report. Freed buffers stay in the eviction queues until a queue has 32,768 entries, so the
 # growth ends by itself. Seen with the query below: 16 MB at first, and 60 MB from 22,000 queries on.
-# Maniac's handling: "Soak" in docs/testing.md.
+# Maniac's handling: "Soak" in docs/design/testing.md.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

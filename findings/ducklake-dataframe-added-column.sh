@@ -1,7 +1,7 @@
 #!/bin/sh
 # ducklake-dataframe 1.0.0 and polars-ducklake 0.2.1 show NULL instead of the default of an added
 # column. DuckDB, in the first line, shows the default.
-# Maniac's handling: the list of other readers in docs/lakes.md.
+# Maniac's handling: the list of other readers in docs/guides/lakes.md.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

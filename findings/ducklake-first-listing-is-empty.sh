@@ -2,7 +2,7 @@
 # With DuckLake 1.5.5 and a SQLite catalog, the first SHOW ALL TABLES after an ATTACH sometimes
 # returns no row and no error. Seen with nine tables: 0 or 9 rows with two threads, and always 9 with
 # one thread.
-# Maniac's handling: docs/lakes.md#other-readers names the setting that avoids it.
+# Maniac's handling: docs/guides/lakes.md#other-readers names the setting that avoids it.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,7 +1,7 @@
 #!/bin/sh
 # If DuckLake 1.5.5 retries a commit that extends a file's list of deleted rows, the list keeps the
 # snapshot id of the first attempt. The snapshot that took this id then loses rows.
-# Maniac's handling: duckdb-ext/sink/src/ducklake/connection.rs, and docs/lakes.md.
+# Maniac's handling: duckdb-ext/sink/src/ducklake/connection.rs, and docs/guides/lakes.md.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,7 +1,7 @@
 #!/bin/sh
 # ducklake-sdk 0.0.21 drops the last directory of an absolute data path that DuckLake 1.5.5 has
 # stored, and so finds no file. The same path works as a URL.
-# Maniac's handling: the table of other readers in docs/lakes.md.
+# Maniac's handling: the table of other readers in docs/guides/lakes.md.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

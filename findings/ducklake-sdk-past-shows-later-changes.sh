@@ -1,7 +1,7 @@
 #!/bin/sh
 # DuckLake 1.5.5 stores the rows or deletions of several snapshots in one file, with a column of
 # snapshot ids. ducklake-sdk 0.0.21 ignores that column, so time travel shows later changes.
-# Maniac's handling: the table of other readers in docs/lakes.md.
+# Maniac's handling: the table of other readers in docs/guides/lakes.md.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,7 +1,7 @@
 #!/bin/sh
 # node-sqlite3-wasm 0.8.62 does not roll back a hot journal. It shows a part of a transaction that
 # was never committed, while Python's SQLite rolls back a copy of the same files.
-# Maniac's manual: docs/follow.md, "Programs and writers".
+# Maniac's manual: docs/guides/follow.md, "Programs and writers".
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

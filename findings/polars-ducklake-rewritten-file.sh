@@ -1,7 +1,7 @@
 #!/bin/sh
 # polars-ducklake 0.2.1 fails on a table that has a rewritten file beside an ordinary one, because
 # only the former has a column of row ids.
-# Maniac's handling: the list of other readers in docs/lakes.md.
+# Maniac's handling: the list of other readers in docs/guides/lakes.md.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -2,7 +2,7 @@
 # Parquet's logical type JSON annotates UTF-8 text, and DuckDB 1.5.5 writes it for JSON columns.
 # Polars 2.2.0 reads such a column as Binary. Iceberg has no JSON type, so its schema says string,
 # and Polars then refuses the table because the types differ.
-# Maniac's handling: docs/iceberg.md advises a cast to VARCHAR in a mapping.
+# Maniac's handling: docs/guides/iceberg.md advises a cast to VARCHAR in a mapping.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

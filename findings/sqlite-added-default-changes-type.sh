@@ -1,7 +1,7 @@
 #!/bin/sh
 # After ALTER TABLE adds a column without a type and with DEFAULT 1.0, SQLite 3.40 reads the integer
 # 1 in the older rows, and 3.54.1 reads the real 1.0 from the same file. A division shows it.
-# Maniac's handling: it reads such rows as 3.54 does (docs/types.md).
+# Maniac's handling: it reads such rows as 3.54 does (docs/reference/types.md).
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

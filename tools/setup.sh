@@ -39,7 +39,7 @@ system=$(uname -s)
 case $system/$level in
 Linux/* | Darwin/[1-4]) ;;
 Darwin/*) echo "setup: make $1 needs Debian or Ubuntu. On macOS, run make test" >&2 && exit 1 ;;
-*) echo "setup: Maniac needs Linux or macOS. On Windows, use WSL 2; see docs/install.md" >&2 && exit 1 ;;
+*) echo "setup: Maniac needs Linux or macOS. On Windows, use WSL 2; see docs/guides/install.md" >&2 && exit 1 ;;
 esac
 command -v cargo >/dev/null || { echo "setup: Rust 1.95 or newer is required; see https://rustup.rs" >&2; exit 1; }
 PATH=$PWD/.venv/cargo/bin:$PATH
@@ -308,7 +308,7 @@ if [ "$1" = dist ]; then
     Linux/*-apple-darwin) echo "setup: $target needs Apple's SDK. Run make dist on a Mac" >&2 && exit 1 ;;
     Linux/x86_64-unknown-linux-gnu | Linux/aarch64-unknown-linux-gnu | Darwin/*-apple-darwin) ;;
     Linux/x86_64-unknown-linux-musl | Linux/aarch64-unknown-linux-musl) package buildah command -v buildah ;;
-    *) echo "setup: TARGET=$target cannot be built on $system. docs/install.md lists the platforms" >&2 && exit 1 ;;
+    *) echo "setup: TARGET=$target cannot be built on $system. docs/guides/install.md lists the platforms" >&2 && exit 1 ;;
     esac
     prefix=${target%%-*}-linux-gnu
     [ "$system" = Darwin ] || [ "$target" = "$(rustc --print host-tuple)" ] ||

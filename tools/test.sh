@@ -132,7 +132,7 @@ for name in $suites; do
     printf '%-7s %-9s %s\n' $verdict "$name" "$(result "$logs/$name.log")"
 done
 cat "$logs/skipped"
-echo "Tests of other tiers${only:+, and those that ONLY does not select,} count as skipped. See docs/testing.md."
+echo "Tests of other tiers${only:+, and those that ONLY does not select,} count as skipped. See docs/design/testing.md."
 seconds=$(($(date +%s) - start))
 echo "make $tier compiled and ran its tests in $((seconds / 60)) min $((seconds % 60)) s."
 

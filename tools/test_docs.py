@@ -12,7 +12,7 @@ SOURCE_SUFFIXES = {"", ".c", ".cpp", ".h", ".js", ".proto", ".py", ".rs", ".sh",
 # Written by bench/run.sh.
 GENERATED = ROOT / "bench" / "results"
 # The pages that people read first. Their tables and links must fit in a line too.
-STRICT = [ROOT / name for name in ("README.md", "docs/sqlite.md", "docs/duckdb.md", "docs/lakes.md")]
+STRICT = [ROOT / name for name in ("README.md", "docs/guides/sqlite.md", "docs/guides/duckdb.md", "docs/guides/lakes.md")]
 
 
 def pages():
@@ -109,11 +109,11 @@ class Docs(unittest.TestCase):
         self.assertEqual({path: cited for path, cited in dead.items() if cited}, {})
 
     def test_dead_citations_are_found(self):
-        for page, is_dead in ("testing.md", False), ("testing.md#tiers", False), ("testing.md#x", True), ("x.md", True):
+        for page, is_dead in ("format.md", False), ("design/testing.md#tiers", False), ("format.md#x", True), ("x.md", True):
             self.assertEqual(any(dead_citations(f"See docs/{page}.")), is_dead, page)
 
     def test_the_tests_of_features_exist(self):
-        named = named_tests(ROOT / "docs" / "features.md")
+        named = named_tests(ROOT / "docs/reference/features.md")
         self.assertGreater(len(named), 0)
         self.assertEqual([path for path in named if not (ROOT / path).exists()], [])
 
@@ -134,7 +134,10 @@ class Docs(unittest.TestCase):
 
     def test_every_page_is_in_the_manual(self):
         summary = (ROOT / "docs" / "SUMMARY.md").read_text()
-        self.assertEqual([page.name for page in ROOT.glob("docs/[a-z]*.md") if f"({page.name})" not in summary], [])
+        manual = ROOT / "docs"
+        folders = [manual, manual / "guides", manual / "reference"]
+        chapters = [page.relative_to(manual) for folder in folders for page in folder.glob("[a-z]*.md")]
+        self.assertEqual([page for page in chapters if f"({page})" not in summary], [])
 
 
 if __name__ == "__main__":

@@ -38,7 +38,7 @@ class Manifests(unittest.TestCase):
     def test_the_clients_have_the_version_of_the_extensions(self):
         versions = [re.findall(r'^version = "(.*)"', (ROOT / name).read_text(), re.MULTILINE) for name in ("Cargo.toml", "clients/Cargo.toml")]
         self.assertEqual(versions[0], versions[1])
-        self.assertIn(f"sqlite-maniac-{versions[0][0]}-*.tgz", (ROOT / "docs/install.md").read_text())
+        self.assertIn(f"sqlite-maniac-{versions[0][0]}-*.tgz", (ROOT / "docs/guides/install.md").read_text())
 
     def test_the_three_lock_files_agree(self):
         """The workspaces share one target directory, so another version would be compiled again."""

@@ -92,7 +92,7 @@ class Environment(unittest.TestCase):
 
     def check_command(self):
         self.assertEqual(self.sh("maniac --version"), f"maniac {packages.VERSION}\n")
-        for script, shown in examples("command.md", "sh run"):
+        for script, shown in examples("reference/command.md", "sh run"):
             output = self.sh(f"mkdir -p tour; cd tour; {script}")
             self.assertEqual(output[-len(shown) :], shown)
 
@@ -106,9 +106,9 @@ class Wheel(Environment):
 
     def test_the_examples(self):
         self.check_command()
-        for program, shown in examples("languages.md", "python run") + examples("routing.md", "python run"):
+        for program, shown in examples("guides/languages.md", "python run") + examples("guides/routing.md", "python run"):
             self.assertEqual(self.python(program, "1.5.5", "orms"), shown)
-        self.write_files("languages.md")
+        self.write_files("guides/languages.md")
         for options in "", "-n 2":
             self.assertIn("2 passed", self.sh(f"python -m pytest {options}", PYTHONPATH=HOSTS / "pytest"))
         self.assertNotIn("test-", self.sh("maniac branch shop.maniac"))
@@ -159,7 +159,7 @@ for n in 7, 8:
         self.variables["PYTHONPATH"] = str(HOSTS / "orms")
         self.sh("python -m django startproject site1 .")
         with open(self.home / "site1/settings.py", "a") as settings:
-            settings.write(dict(blocks("languages.md"))["python settings"])
+            settings.write(dict(blocks("guides/languages.md"))["python settings"])
         case = """
 class Users{0}({1}):
     def test_alone(self):
@@ -177,8 +177,8 @@ class Users{0}({1}):
         self.assertEqual([store.name for store in self.home.glob("*.maniac")], ["db.maniac"])
 
     def test_dbt(self):
-        self.write_files("recipes.md")
-        found = blocks("recipes.md")
+        self.write_files("guides/recipes.md")
+        found = blocks("guides/recipes.md")
         self.write("app.sql", found[0][1])
         self.add_to_path(HOSTS / "dbt/bin")
         self.variables.update(PYTHONPATH=str(HOSTS / "dbt"), DO_NOT_TRACK="1")
@@ -188,14 +188,14 @@ class Users{0}({1}):
             self.assertEqual(self.python(total, "dbt"), f"[({expected},)]\n")
 
     def test_dbt_models_are_materialized_views(self):
-        self.write_files("recipes.md")
+        self.write_files("guides/recipes.md")
         self.unpack("*-dbt.tar.gz")
         shutil.copytree(ROOT / "sql-tests/dbt", self.home / "live", dirs_exist_ok=True)
-        self.write("app.sql", blocks("recipes.md")[0][1])
+        self.write("app.sql", blocks("guides/recipes.md")[0][1])
         self.sh("cat app.sql live/tables.sql | sqlite3 -bail")
         self.add_to_path(HOSTS / "dbt/bin")
         self.variables.update(PYTHONPATH=str(HOSTS / "dbt"), DO_NOT_TRACK="1", DBT_PROFILES_DIR=str(self.home))
-        build = f"cd live\n{dict(blocks('recipes.md'))['sh dbt']}"
+        build = f"cd live\n{dict(blocks('guides/recipes.md'))['sh dbt']}"
         self.sh(build.replace("dbt build", "dbt deps\ndbt build --threads 4"))
         self.assertIn("would remove rows", self.sh(build.replace("dbt build", "dbt run --empty -s stg_payments"), code=1))
         # The models follow a change without dbt.
@@ -223,7 +223,7 @@ class Npm(Environment):
         self.sh(f"echo {{}} > package.json; {npm} install --offline --no-audit --no-fund '{next(PACKAGES.glob('*.tgz'))}'")
         self.add_to_path(self.home / "node_modules/.bin")
         self.check_command()
-        modules, ((program, shown),) = self.home / "node_modules", examples("languages.md", "js run")
+        modules, ((program, shown),) = self.home / "node_modules", examples("guides/languages.md", "js run")
         (modules / "@duckdb").mkdir()
         (modules / "better-sqlite3").symlink_to(HOSTS / "node/node_modules/better-sqlite3")
         builtin = program.replace("require('better-sqlite3')", "require('node:sqlite').DatabaseSync")
@@ -251,7 +251,7 @@ class Archives(Environment):
 
     def test_the_duckdb_repository(self):
         repository = self.unpack("*-duckdb-repository-*.tar.gz")
-        signed, unsigned = (text.replace("/opt", str(self.home)) for label, text in blocks("install.md") if label == "sql")
+        signed, unsigned = (text.replace("/opt", str(self.home)) for label, text in blocks("guides/install.md") if label == "sql")
         self.sh("sqlite3 app.db 'CREATE TABLE t(n INTEGER PRIMARY KEY); INSERT INTO t VALUES (7)'")
 
         def install(version, sql, config, code=0):

@@ -1,3 +1,3 @@
-# The materialization `maniac_view` for dbt-duckdb. See docs/recipes.md.
+# The materialization `maniac_view` for dbt-duckdb. See docs/guides/recipes.md.
 name: maniac
 macro-paths: [macros]

@@ -2,7 +2,7 @@
 //! exposes a store's history as table functions.
 //!
 //! This crate is only the shell: the entry point, the SQL functions, and the registry of attached
-//! mirrors. `docs/architecture.md` describes the crates that do the work.
+//! mirrors. `docs/design/architecture.md` describes the crates that do the work.
 
 #![warn(missing_docs)]
 

@@ -1,4 +1,4 @@
--- Completes the database of docs/recipes.md, which also has this project's dbt_project.yml.
+-- Completes the database of docs/guides/recipes.md, which also has this project's dbt_project.yml.
 CREATE TABLE customers(name TEXT PRIMARY KEY, city TEXT);
 CREATE TABLE payments(id INTEGER PRIMARY KEY, order_id INTEGER, method TEXT, cents INTEGER);
 INSERT INTO customers VALUES ('ada', 'london'), ('grace', 'new york'), ('edsger', NULL);

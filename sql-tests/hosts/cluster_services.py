@@ -191,7 +191,7 @@ def mistakes():
 
 
 def new_key_and_erased_history():
-    """The procedure of docs/cluster.md."""
+    """The procedure of docs/guides/cluster.md."""
     old, new = os.urandom(32).hex(), os.urandom(32).hex()
     os.environ["MANIAC_KEY"] = old
     cluster = seeded().start().await_health()

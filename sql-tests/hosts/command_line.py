@@ -87,7 +87,7 @@ def help_and_completions():
     listed = maniac("--help").split("Commands:\n")[1].split("\n\n")[0]
     names = [line.split()[0] for line in listed.splitlines() if line.split()[0] != "help"]
     assert len(names) == 32
-    script, page = maniac("completions", "bash"), (ROOT / "docs/command.md").read_text()
+    script, page = maniac("completions", "bash"), (ROOT / "docs/reference/command.md").read_text()
     subprocess.run(["bash", "-n"], input=script, text=True, check=True)
     for name in names:
         assert name in script and f"`maniac {name}" in page, name

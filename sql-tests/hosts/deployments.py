@@ -300,7 +300,7 @@ def recipes():
     server = HOME / "server"
     server.write_text(f"#!/bin/sh\nexec {shlex.join(APPLICATION)}")
     server.chmod(0o755)
-    page = (ROOT / "docs/litestream.md").read_text()
+    page = (ROOT / "docs/guides/litestream.md").read_text()
     paths = {"s3://backups/app": URL, "/usr/local/bin/maniac": MANIAC, "/usr/local/bin/server": server, "/var/lib/app/": "", "/etc/": ""}
     for shown, actual in paths.items():
         page = page.replace(shown, str(actual))

@@ -1,4 +1,4 @@
-"""A strict consumer of change events, written from docs/events.md, and the sinks that it reads."""
+"""A strict consumer of change events, written from docs/guides/events.md, and the sinks that it reads."""
 
 import asyncio
 import base64

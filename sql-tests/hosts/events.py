@@ -386,7 +386,8 @@ class History:
 
     def added_column(self):
         kind, default = self.random.choice(["", "REAL", "TEXT", "BLOB"]), self.random.choice(self.VALUES[:13])
-        # SQLite 3.40 is no oracle here: it reads 1 in older rows, and 3.54 reads 1.0 (docs/types.md).
+        # SQLite 3.40 is no oracle here: it reads 1 in older rows, and 3.54 reads 1.0
+        # (docs/reference/types.md).
         return f"{kind} DEFAULT {'1.5' if kind in ('', 'BLOB') and default == '1.0' else default}"
 
     def transaction(self, db):

@@ -79,7 +79,7 @@ def grants():
     db.execute("CREATE TABLE t AS WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT 999) SELECT CAST(i AS INT) AS i FROM s")
     run = DuckDB(server.catalog.replace("user=postgres", "user=mirror"))
     run(ATTACH.format(""))
-    manual = (TOOLS.parent.parent / "docs/lake-operations.md").read_text()
+    manual = (TOOLS.parent.parent / "docs/guides/lake-operations.md").read_text()
     server.sql(manual[manual.index("GRANT USAGE") :].partition("```")[0])
     db.execute("DELETE FROM t WHERE i = 1")
     run("CALL maniac_wait('shop')")
@@ -100,7 +100,7 @@ def exact_versions():
 
 
 def the_shared_lake_from_another_directory():
-    recipes = (pathlib.Path(__file__).parents[2] / "docs/recipes.md").read_text()
+    recipes = (pathlib.Path(__file__).parents[2] / "docs/guides/recipes.md").read_text()
     writer, reader = re.findall(r"ATTACH 'ducklake:sqlite:catalog[^;]*", recipes)
     shell = [f"{TOOLS}/duckdb", "-csv", "-noheader", "-c"]
     load = f"LOAD '{TOOLS}/ducklake.duckdb_extension'; LOAD '{TOOLS}/sqlite_scanner.duckdb_extension'"

@@ -156,7 +156,7 @@ def with_tiers():
 
 
 def read_with(scan, reads_the_past, default, offset):
-    """`scan` reads with Polars. docs/lakes.md lists the faults that the next two arguments avoid."""
+    """`scan` reads with Polars. docs/guides/lakes.md lists the faults that the next two arguments avoid."""
     server, stride = Postgres(), int(os.environ.get("MANIAC_STRIDE", 2))
     catalogs = (SQLITE, "sqlite:///catalog.sqlite"), (server.catalog, f"postgresql://postgres@127.0.0.1:{server.port}/lake")
     for catalog, url in catalogs[offset % stride :: stride]:

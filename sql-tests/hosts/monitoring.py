@@ -209,7 +209,7 @@ def real_prometheus():
             for panel in json.loads((CONFIG / "grafana.json").read_text())["panels"]:
                 eventually(lambda: query(panel["targets"][0]["expr"].replace("$__rate_interval", "1m")))
             scraped = lambda: {row["metric"]["__name__"] for row in query('{__name__=~"maniac_.*"}')}
-            documented = set(re.findall(r"^\| `(maniac_\w+)` \|", (ROOT / "docs/monitoring.md").read_text(), re.MULTILINE))
+            documented = set(re.findall(r"^\| `(maniac_\w+)` \|", (ROOT / "docs/guides/monitoring.md").read_text(), re.MULTILINE))
             # Only a node other than the leader has a last contact. cluster_services.py has certificates.
             expected = documented - {"maniac_cluster_node_last_contact_seconds", "maniac_cluster_certificate_expires_in_seconds"}
             eventually(lambda: scraped() >= expected)

@@ -1,7 +1,7 @@
 """Runs the test suite of APSW or of Django on plain files and on stores, and compares the failures.
 
 Arguments: apsw or django. With file or store after it, only that run happens, in the current
-directory, and further arguments select tests. docs/limits.md explains the expected differences.
+directory, and further arguments select tests. docs/reference/limits.md explains the expected differences.
 """
 
 import os

@@ -215,7 +215,7 @@ def cancellation():
 
 def the_manuals_lake():
     db, port = application(), free_port()
-    text = "".join(re.findall(r"```toml\n(.*?)```", (ROOT / "docs/query.md").read_text(), re.DOTALL)[:2])
+    text = "".join(re.findall(r"```toml\n(.*?)```", (ROOT / "docs/guides/query.md").read_text(), re.DOTALL)[:2])
     with serving(text.replace("8181", str(port)), "app", "archive"):
         assert insert(db) == one(COUNT, "--mirror", "archive") == one(COUNT)
         assert one("SELECT table_name FROM maniac_iceberg('archive')", "--mirror", "archive") == "t"

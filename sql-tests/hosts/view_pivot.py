@@ -1,4 +1,4 @@
-"""Compares the wide table of docs/wide-tables.md with SQLite's own pivot. Follows view_oracle.py.
+"""Compares the wide table of docs/guides/wide-tables.md with SQLite's own pivot. Follows view_oracle.py.
 The test defines LAKE."""
 
 import random

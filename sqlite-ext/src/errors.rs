@@ -31,7 +31,7 @@ pub struct VfsError {
 pub type VfsResult<T> = Result<T, VfsError>;
 
 impl VfsError {
-    /// Returns an error with the result code that `docs/errors.md` lists for `kind`.
+    /// Returns an error with the result code that `docs/reference/errors.md` lists for `kind`.
     pub fn new(kind: Kind, message: impl Display) -> VfsError {
         VfsError { kind, code: kind.codes().sqlite.1, message: message.to_string() }
     }

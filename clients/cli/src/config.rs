@@ -1,4 +1,4 @@
-//! Reads and checks the configuration file. `docs/command.md` describes the settings.
+//! Reads and checks the configuration file. `docs/reference/command.md` describes the settings.
 
 use std::collections::HashSet;
 use std::fs;
@@ -34,7 +34,7 @@ pub struct Config {
     pub publish: Vec<PublishConfig>,
 }
 
-/// The section `[verify]`. `docs/verify.md` describes the settings.
+/// The section `[verify]`. `docs/guides/verify.md` describes the settings.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct VerifySettings {

@@ -11,7 +11,7 @@ use sqlite_maniac::rusqlite::{self, ErrorCode};
 
 pub const INTERRUPTED: u8 = 130;
 
-/// A kind of `docs/errors.md`, or one of the command's own.
+/// A kind of `docs/reference/errors.md`, or one of the command's own.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(from = "String", into = "String")]
 pub enum FailureKind {

@@ -20,7 +20,7 @@ use crate::signals;
 
 type Rows = std::result::Result<Vec<Value>, maniac_monitor::Failure>;
 
-/// The `[dashboard]` of the configuration file. `docs/monitoring.md` describes the settings.
+/// The `[dashboard]` of the configuration file. `docs/guides/monitoring.md` describes the settings.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct DashboardConfig {

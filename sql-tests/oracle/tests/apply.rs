@@ -2,9 +2,9 @@
 //! database, which has mostly gone another way since, with the same policy. The same conflicts, and
 //! the same rows afterwards.
 //!
-//! Where a constraint refuses a row the two differ on purpose (`docs/merges.md`): Maniac makes
-//! changes that need each other together, and its `replace` removes what stands in the way. Then
-//! only the all-or-nothing and the integrity are compared.
+//! Where a constraint refuses a row the two differ on purpose (`docs/guides/merges.md`): Maniac
+//! makes changes that need each other together, and its `replace` removes what stands in the way.
+//! Then only the all-or-nothing and the integrity are compared.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are.
 

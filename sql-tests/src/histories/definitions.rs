@@ -89,7 +89,7 @@ pub fn default(dice: &mut Dice, mirror: &str, mismatches: Mismatches) -> String 
 
 /// Whether versions of SQLite differ in what older rows hold for a column that is added with this
 /// DEFAULT clause: a whole REAL without an affinity is an integer to 3.40, and stays a REAL in 3.54
-/// and in mirrors (`docs/types.md`).
+/// and in mirrors (`docs/reference/types.md`).
 pub fn is_read_by_version(declared: &str, default: &str) -> bool {
     let literal = default.trim_start_matches(" DEFAULT ").trim_matches(['(', ')']);
     let is_whole = |real: f64| real.fract() == 0.0 && real.abs() < i64::MAX as f64;

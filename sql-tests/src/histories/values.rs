@@ -1,5 +1,5 @@
 //! Values for the columns of random tables, and what a mirror shows of a value in a column of a
-//! type (`docs/types.md`).
+//! type (`docs/reference/types.md`).
 
 use crate::dice::Dice;
 use crate::value::shown_decimal;

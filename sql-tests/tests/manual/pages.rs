@@ -165,12 +165,12 @@ fn smoke_readme() {
 
 #[test]
 fn smoke_history() {
-    assert_eq!(run("docs/history.md"), 4);
+    assert_eq!(run("docs/guides/history.md"), 4);
 }
 
 #[test]
 fn smoke_events() {
-    assert_eq!(run("docs/events.md"), 3);
+    assert_eq!(run("docs/guides/events.md"), 3);
 }
 
 #[test]
@@ -180,159 +180,133 @@ fn smoke_tutorial() {
 
 #[test]
 fn smoke_routing() {
-    assert_eq!(run("docs/routing.md"), 2);
+    assert_eq!(run("docs/guides/routing.md"), 2);
 }
 
 #[test]
 fn smoke_tenants() {
-    assert_eq!(run("docs/tenants.md"), 2);
+    assert_eq!(run("docs/guides/tenants.md"), 2);
 }
 
 #[test]
 fn smoke_follow() {
-    assert_eq!(run("docs/follow.md"), 3);
+    assert_eq!(run("docs/guides/follow.md"), 3);
 }
 
 #[test]
 fn smoke_command() {
-    assert_eq!(run("docs/command.md"), 2);
+    assert_eq!(run("docs/reference/command.md"), 2);
 }
 
 #[test]
 fn smoke_recipes() {
-    assert_eq!(run("docs/recipes.md"), 1);
+    assert_eq!(run("docs/guides/recipes.md"), 1);
 }
 
 #[test]
 fn smoke_sqlite() {
-    assert!(run("docs/sqlite.md") >= 5);
+    assert!(run("docs/guides/sqlite.md") >= 5);
 }
 
 #[test]
 fn smoke_merges() {
-    assert!(run("docs/merges.md") >= 5);
+    assert!(run("docs/guides/merges.md") >= 5);
 }
 
 #[test]
 fn smoke_migrations() {
-    assert!(run("docs/migrations.md") >= 3);
+    assert!(run("docs/guides/migrations.md") >= 3);
 }
 
 #[test]
 fn smoke_clones() {
-    assert_eq!(run("docs/clones.md"), 3);
+    assert_eq!(run("docs/guides/clones.md"), 3);
 }
 
 #[test]
 fn smoke_merge_rules() {
-    assert_eq!(run("docs/merge-rules.md"), 1);
+    assert_eq!(run("docs/guides/merge-rules.md"), 1);
 }
 
 #[test]
 fn smoke_monitoring() {
-    assert_eq!(run("docs/monitoring.md"), 1);
+    assert_eq!(run("docs/guides/monitoring.md"), 1);
 }
 
 #[test]
 fn smoke_iceberg() {
-    assert_eq!(run("docs/iceberg.md"), 2);
+    assert_eq!(run("docs/guides/iceberg.md"), 2);
 }
 
 #[test]
 fn smoke_duckdb() {
-    assert!(run("docs/duckdb.md") >= 5);
+    assert!(run("docs/guides/duckdb.md") >= 5);
 }
 
 #[test]
 fn smoke_types() {
-    assert!(run("docs/types.md") >= 3);
+    assert!(run("docs/reference/types.md") >= 3);
 }
 
 #[test]
 fn smoke_views() {
-    assert!(run("docs/views.md") >= 3);
+    assert!(run("docs/guides/views.md") >= 3);
 }
 
 #[test]
 fn smoke_wide_tables() {
-    assert_eq!(run("docs/wide-tables.md"), 2);
+    assert_eq!(run("docs/guides/wide-tables.md"), 2);
 }
 
 #[test]
 fn smoke_evolution() {
-    assert_eq!(run("docs/evolution.md"), 3);
+    assert_eq!(run("docs/guides/evolution.md"), 3);
 }
 
 #[test]
 fn smoke_mappings() {
-    assert!(run("docs/mappings.md") >= 4);
+    assert!(run("docs/guides/mappings.md") >= 4);
 }
 
 #[test]
 fn smoke_branches() {
-    assert!(run("docs/branches.md") >= 3);
+    assert!(run("docs/guides/branches.md") >= 3);
 }
 
 #[test]
 fn smoke_lakes() {
-    assert!(run("docs/lakes.md") >= 2);
+    assert!(run("docs/guides/lakes.md") >= 2);
 }
 
 #[test]
 fn smoke_tiers() {
-    assert!(run("docs/tiers.md") >= 3);
+    assert!(run("docs/guides/tiers.md") >= 3);
 }
 
 #[test]
 fn smoke_buckets() {
-    assert_eq!(run("docs/remote.md"), 4);
+    assert_eq!(run("docs/guides/remote.md"), 4);
 }
 
 #[test]
 fn smoke_clusters() {
-    assert!(run("docs/cluster.md") >= 1);
+    assert!(run("docs/guides/cluster.md") >= 1);
 }
 
 /// A page with SQL that a person would paste has a test above.
 #[test]
 fn smoke_every_page_is_run() {
-    let tested = [
-        "routing.md",
-        "sqlite.md",
-        "merges.md",
-        "migrations.md",
-        "clones.md",
-        "merge-rules.md",
-        "monitoring.md",
-        "iceberg.md",
-        "events.md",
-        "duckdb.md",
-        "types.md",
-        "views.md",
-        "wide-tables.md",
-        "mappings.md",
-        "evolution.md",
-        "branches.md",
-        "tenants.md",
-        "lakes.md",
-        "tiers.md",
-        "remote.md",
-        "cluster.md",
-        "tutorial.md",
-        "follow.md",
-        "command.md",
-        "recipes.md",
-        "history.md",
-    ];
-    for page in std::fs::read_dir(workspace_root().join("docs")).unwrap() {
-        let page = page.unwrap();
-        let name = page.file_name().into_string().unwrap();
-        if name.ends_with(".md") && !tested.contains(&name.as_str()) {
-            let text = std::fs::read_to_string(page.path()).unwrap();
-            assert!(
-                blocks(&text).iter().all(|block| !block.label.starts_with("sql ") && block.label != "sh run"),
-                "{name} has SQL that nothing runs"
-            );
+    let this_file = include_str!("pages.rs");
+    for folder in ["docs", "docs/guides", "docs/reference", "docs/design"] {
+        for entry in std::fs::read_dir(workspace_root().join(folder)).unwrap() {
+            let entry = entry.unwrap();
+            let page = format!("{folder}/{}", entry.file_name().display());
+            if !page.ends_with(".md") || this_file.contains(&format!("run(\"{page}\")")) {
+                continue;
+            }
+            let text = std::fs::read_to_string(entry.path()).unwrap();
+            let is_example = |block: &Block| block.label.starts_with("sql ") || block.label == "sh run";
+            assert!(!blocks(&text).iter().any(is_example), "{page} has SQL that nothing runs");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Checks `docs/reference.md` and the naming rules against `maniac_functions` in both hosts.
+//! Checks `docs/reference/functions.md` and the naming rules against `maniac_functions` in both
+//! hosts.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -65,7 +66,7 @@ fn section(function: &Function) -> String {
 
 #[test]
 fn smoke_the_reference_is_up_to_date() {
-    let (directory, path) = (tempfile::tempdir().unwrap(), workspace_root().join("docs/reference.md"));
+    let (directory, path) = (tempfile::tempdir().unwrap(), workspace_root().join("docs/reference/functions.md"));
     let page = std::fs::read_to_string(&path).unwrap();
     let mut expected = [page.split_once(MARKER).unwrap().0, MARKER].concat();
     for (title, mut session) in ["SQLite", "DuckDB"].into_iter().zip(hosts(directory.path())) {
@@ -74,7 +75,7 @@ fn smoke_the_reference_is_up_to_date() {
     }
     match std::env::var_os("MANIAC_UPDATE_REFERENCE") {
         Some(_) => std::fs::write(path, expected).unwrap(),
-        None => assert!(page == expected, "docs/reference.md is stale: run this test with MANIAC_UPDATE_REFERENCE=1"),
+        None => assert!(page == expected, "docs/reference/functions.md is stale: run this test with MANIAC_UPDATE_REFERENCE=1"),
     }
 }
 

@@ -2,9 +2,9 @@
 //! mirror's column has by then, it shows the numbers that SQLite shows, natively and in a lake, and
 //! it has become text only where there is no other way.
 //!
-//! What SQLite shows is its own text for the value. A model that knows the rules of `docs/types.md`
-//! and those texts predicts which type an initial load takes. `MANIAC_SEED` sets the first case,
-//! `MANIAC_CASES` how many there are.
+//! What SQLite shows is its own text for the value. A model that knows the rules of
+//! `docs/reference/types.md` and those texts predicts which type an initial load takes.
+//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Finds out whether a branch still has the effect of a completed migration.
 //!
 //! The log does not mark a reset or a revert. So each definition and row that the cutover changed
-//! is compared with the head. docs/migrations.md has the rules, under "Run a script again".
+//! is compared with the head. docs/guides/migrations.md has the rules, under "Run a script again".
 
 use std::collections::{BTreeMap, BTreeSet};
 

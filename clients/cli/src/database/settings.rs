@@ -20,7 +20,8 @@ use crate::failure::{Failure, Result, at_path};
 
 const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 
-/// One `[[database]]` of the configuration file. `docs/command.md` describes the settings.
+/// One `[[database]]` of the configuration file. `docs/reference/command.md` describes the
+/// settings.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DatabaseSettings {

@@ -1,4 +1,5 @@
-//! Checks the `[[mirror]]` sections of a configuration. `docs/query.md` describes the settings.
+//! Checks the `[[mirror]]` sections of a configuration. `docs/guides/query.md` describes the
+//! settings.
 
 use std::collections::HashSet;
 use std::fs;
@@ -195,7 +196,7 @@ fn check_option(name: &str, value: &Value) -> Checked {
         | "temperature_half_life" => {
             (value.is_u64() || value.as_str().and_then(duration::parse).is_some(), "a duration such as \"1 minute\"")
         }
-        _ => return Err(format!("`{name}` is not among the `options`: see docs/query.md")),
+        _ => return Err(format!("`{name}` is not among the `options`: see docs/guides/query.md")),
     };
     if is_valid { Ok(()) } else { Err(format!("the option `{name}` must be {expected}")) }
 }

@@ -1,4 +1,4 @@
-//! `maniac publish`: sends the rows of `maniac_events` to a sink. See `docs/events.md`.
+//! `maniac publish`: sends the rows of `maniac_events` to a sink. See `docs/guides/events.md`.
 //!
 //! The sink stores the position together with the events, so the publisher has no state of its own.
 

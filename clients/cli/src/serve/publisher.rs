@@ -21,7 +21,7 @@ use crate::signals;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The settings, which `docs/events.md` describes.
+/// The settings, which `docs/guides/events.md` describes.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(transparent)]
 pub struct PublishConfig {

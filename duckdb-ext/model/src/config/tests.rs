@@ -53,7 +53,7 @@ fn a_configuration_is_written_as_it_was_read() {
 
 #[test]
 fn the_documented_configuration_is_read() {
-    let page = include_str!("../../../../docs/mappings.md");
+    let page = include_str!("../../../../docs/guides/mappings.md");
     let example = page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     let config = Document::open(example).unwrap().read().unwrap();
     assert_eq!((config.tables.iter().count(), config.parameters().unwrap().len()), (1, 4));

@@ -33,7 +33,7 @@ pub enum Kind {
     Internal,
 }
 
-/// One row of the table in `docs/errors.md`.
+/// One row of the table in `docs/reference/errors.md`.
 #[derive(Debug)]
 pub struct Codes {
     /// The kind that the row describes.
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn the_documented_table_is_this_one() {
-        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/errors.md")).unwrap();
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/errors.md")).unwrap();
         let rows: Vec<&str> =
             page.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| kind")).collect();
         let expected = CODES.iter().map(|codes| {

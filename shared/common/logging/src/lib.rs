@@ -1,4 +1,5 @@
-//! Configures diagnostic logging from `MANIAC_LOG` and `MANIAC_LOG_FILE`. See docs/logging.md.
+//! Configures diagnostic logging from `MANIAC_LOG` and `MANIAC_LOG_FILE`. See
+//! docs/reference/logging.md.
 //!
 //! Each shared library links its own copy of `tracing`, so the subscriber that is installed here
 //! does not affect the host or the other extension.

@@ -1,4 +1,4 @@
-# Alerting rules for Prometheus. docs/monitoring.md describes the metrics.
+# Alerting rules for Prometheus. docs/guides/monitoring.md describes the metrics.
 groups:
   - name: maniac
     rules:

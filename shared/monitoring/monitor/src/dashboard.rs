@@ -66,7 +66,7 @@ impl Dashboard {
         Ok(Dashboard { lag: LagHistory::start(observer.clone())?, observer })
     }
 
-    /// Answers one request. `docs/monitoring.md` lists the paths.
+    /// Answers one request. `docs/guides/monitoring.md` lists the paths.
     pub fn respond(&self, request: &Request) -> Response {
         let result = match request.segments()[..] {
             ["metrics"] => return self.metrics(),

@@ -9,7 +9,7 @@ const MAX_SILENCE_MS: u64 = 10_000;
 /// An error of a host, reduced to what the monitor shows.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// The name of a kind in `docs/errors.md`.
+    /// The name of a kind in `docs/reference/errors.md`.
     pub kind: String,
     /// The error's message.
     pub message: String,

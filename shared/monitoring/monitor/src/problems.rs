@@ -167,9 +167,9 @@ fn is_stalled(remote: &Value) -> bool {
     lag.zip(interval).is_some_and(|(lag, interval)| lag.saturating_sub(interval) > MAX_OVERDUE_MS)
 }
 
-/// Returns the advice of `docs/errors.md` as a sentence.
+/// Returns the advice of `docs/reference/errors.md` as a sentence.
 fn advice_for(kind: &str) -> String {
-    let advice = CODES.iter().find(|codes| codes.name == kind).map_or("see docs/errors.md", |codes| codes.what_to_do);
+    let advice = CODES.iter().find(|codes| codes.name == kind).map_or("see docs/reference/errors.md", |codes| codes.what_to_do);
     format!("{}{}.", advice[..1].to_uppercase(), &advice[1..])
 }
 

@@ -21,7 +21,7 @@ const CATCH_UP_BYTES: u64 = 1_000_000_000;
 const ELECTION_MS: u64 = 400;
 const MAX_ELECTION_MS: u64 = 60_000;
 
-/// The options of `maniac_cluster_create` and `maniac_cluster_start`; see docs/cluster.md.
+/// The options of `maniac_cluster_create` and `maniac_cluster_start`; see docs/guides/cluster.md.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {

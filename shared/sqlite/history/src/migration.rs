@@ -48,7 +48,7 @@ impl Role {
 }
 
 /// The states of a migration, in the order in which it passes through them.
-#[allow(missing_docs, reason = "docs/migrations.md describes the states")]
+#[allow(missing_docs, reason = "docs/guides/migrations.md describes the states")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     Created,

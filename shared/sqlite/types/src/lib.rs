@@ -1,5 +1,5 @@
 //! The types that declarations stand for, and the conversion of SQLite's values to them. Mirrors
-//! and change events share both. See `docs/types.md`.
+//! and change events share both. See `docs/reference/types.md`.
 
 pub mod convert;
 pub mod decimal;

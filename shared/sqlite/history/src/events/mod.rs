@@ -1,4 +1,4 @@
-//! Presents a branch as change events in Debezium's format. See `docs/events.md`.
+//! Presents a branch as change events in Debezium's format. See `docs/guides/events.md`.
 //!
 //! ```text
 //!   stream     chooses the steps: a snapshot, then one transaction after another

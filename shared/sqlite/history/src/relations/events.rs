@@ -20,7 +20,7 @@ pub const EVENTS: Relation = Relation {
     ],
 };
 
-/// The arguments of `maniac_events`, as `docs/events.md` describes them.
+/// The arguments of `maniac_events`, as `docs/guides/events.md` describes them.
 #[derive(Clone, Debug, Default)]
 pub struct EventsOf {
     /// The version, or the position of the event, after which the events start. The default is a
