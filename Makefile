@@ -91,15 +91,15 @@ test-hosts: setup build ## run the other tests, with servers and other languages
 	@tools/test.sh test-hosts '$(SELECTION)'
 
 test-dist: setup-test-dist dist manual ## install each package in an empty environment, and run the manual's examples
-	MANIAC_PACKAGES=dist/packages/$(TARGET) $(PYTHON) -m unittest discover -v -s tools -p test_packages.py
+	cd tools && MANIAC_PACKAGES=$(CURDIR)/dist/packages/$(TARGET) ../$(PYTHON) -m unittest -v tests.test_packages
 
 test-arm: setup-test-arm build ## build the packages for Arm Linux, and test them under QEMU
 	$(MAKE) dist TARGET=$(ARM)
-	$(PYTHON) tools/platforms.py -v Arm
+	cd tools && ../$(PYTHON) -m unittest -v tests.platforms.Arm
 
 test-musl: setup-test-musl build ## build the packages and the image for musl, and test them in empty roots
 	$(MAKE) dist TARGET=$(MUSL)
-	$(PYTHON) tools/platforms.py -v Musl
+	cd tools && ../$(PYTHON) -m unittest -v tests.platforms.Musl
 
 test-macos: setup-test-macos ## on Linux: compile for macOS, and test its portable code paths
 	tools/portable.sh

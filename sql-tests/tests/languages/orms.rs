@@ -1,5 +1,5 @@
 //! Database layers on a store: SQLAlchemy with alembic, Django with its migrations. `make setup`
-//! puts them, in the versions of `tools/requirements-orms.txt`, under `.venv/hosts/orms`.
+//! puts them, in the versions of `tools/requirements/orms.txt`, under `.venv/hosts/orms`.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! All code that depends on the operating system. `tools/test_portability.py` keeps it out of other
-//! modules.
+//! All code that depends on the operating system. `tools/tests/test_portability.py` keeps it out of
+//! other modules.
 //!
 //! Most of it is POSIX, with open-file-description locks. Two modules have two implementations:
 //!

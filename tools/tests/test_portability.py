@@ -4,7 +4,7 @@ import pathlib
 import re
 import unittest
 
-ROOT = pathlib.Path(__file__).parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 OS = ROOT / "shared/common/disk/src/os"
 SOURCES = ("shared/*/*/src", "duckdb-ext/src", "duckdb-ext/*/src", "sqlite-ext/src", "sqlite-ext/*/src", "clients/c/src")
 SPECIFIC = re.compile(r'\b(?:libc|rustix|nix|memmap2|getrandom)::|\bos::(?:unix|linux|fd)\b|"/(?:proc|sys|dev)/')

@@ -4,7 +4,7 @@ import pathlib
 import subprocess
 import unittest
 
-TOOLS = pathlib.Path(__file__).parent
+TOOLS = pathlib.Path(__file__).resolve().parents[1]
 DIST = TOOLS.parent / "dist"
 
 

@@ -5,7 +5,7 @@ import re
 import tomllib
 import unittest
 
-ROOT = pathlib.Path(__file__).parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 MANIFESTS = [path for depth in ("", "[!.]*/", "[!.]*/*/", "shared/*/*/", "sql-tests/*/*/") for path in ROOT.glob(f"{depth}Cargo.toml")]
 
 

@@ -5,7 +5,7 @@ import pathlib
 import re
 import unittest
 
-ROOT = pathlib.Path(__file__).parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 LONGEST_LINE = 100
 LONGEST_DESIGN_NOTE = 200
 SOURCE_SUFFIXES = {"", ".c", ".cpp", ".h", ".js", ".proto", ".py", ".rs", ".sh", ".slt", ".sql", ".toml", ".ts", ".yml"}

@@ -9,8 +9,8 @@ import tarfile
 import unittest
 import zipfile
 
-import test_packages
-from test_packages import HOSTS, ROOT
+from tests import test_packages
+from tests.test_packages import HOSTS, ROOT
 
 NATIVE = ROOT / "dist/bin/maniac"
 ROWS = """CREATE TABLE t(id INTEGER PRIMARY KEY, price REAL, name TEXT, data BLOB);

@@ -1,0 +1,1 @@
+"""Tests of the tools, the manual and the packages. Run them in tools/, as tools/test.sh does."""
