@@ -156,8 +156,8 @@ torture: setup build ## run the sweeps in full, with new seeds, for MINUTES=30; 
 
 soak: setup-soak build ## run a service beside real applications for an hour, and plot its resources
 	rm -rf $(BUILD)/soak && mkdir -p $(BUILD)/soak
-	cd $(BUILD)/soak && PYTHONPATH=$(CURDIR)/.venv/hosts/s3:$(CURDIR)/.venv/hosts/plots \
-	    /usr/bin/python3 $(CURDIR)/sql-tests/hosts/soak.py $(CURDIR)/dist/maniac soak
+	cd $(BUILD)/soak && PYTHONPATH=$(CURDIR)/sql-tests/support:$(CURDIR)/.venv/hosts/s3:$(CURDIR)/.venv/hosts/plots \
+	    /usr/bin/python3 $(CURDIR)/sql-tests/tests/command/soak.py $(CURDIR)/dist/maniac soak
 
 clean: ## remove what builds and tests leave (the virtual environment stays)
 	cargo clean

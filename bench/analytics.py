@@ -13,7 +13,7 @@ import sys
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-sys.path[:0] = [str(ROOT / ".venv/hosts/1.5.5"), str(ROOT / "sql-tests/hosts")]
+sys.path[:0] = [str(ROOT / ".venv/hosts/1.5.5"), str(ROOT / "sql-tests/support")]
 import duckdb
 
 from lake_catalog import DIST, TOOLS, open_store

@@ -16,7 +16,7 @@ import sys
 import tempfile
 import time
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "sql-tests/hosts"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "sql-tests/support"))
 from lake_catalog import DIST, TOOLS, open_store  # noqa: E402
 
 SCALE = int(os.environ.get("MANIAC_BENCH_SCALE", 1))

@@ -17,7 +17,7 @@ import tempfile
 import threading
 import time
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "sql-tests/hosts"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "sql-tests/support"))
 from example_cluster import NAMES, Cluster, commit, open_node  # noqa: E402
 from polling import eventually  # noqa: E402
 from wide_network import Network  # noqa: E402

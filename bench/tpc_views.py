@@ -20,7 +20,7 @@ PEER_SCALE_FACTOR = SCALE_FACTOR / 10
 TRANSACTIONS = 21
 
 os.environ.update(DIST=str(EXTENSION.parent), DUCKLAKE=str(ROOT / ".venv/tools/ducklake.duckdb_extension"))
-sys.path[:0] = [str(ROOT / ".venv/hosts/1.5.5"), str(ROOT / "sql-tests/hosts")]
+sys.path[:0] = [str(ROOT / ".venv/hosts/1.5.5"), str(ROOT / "sql-tests/support")]
 import apsw
 import duckdb
 

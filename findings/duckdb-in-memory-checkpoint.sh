@@ -3,7 +3,8 @@
 # that much has been written to any table, the next insert into another table starts a row group,
 # which takes 512 KiB for each column. Seen with a table of two BIGINT values: 542,720 bytes at the
 # default setting, and 18,432 bytes without a checkpoint.
-# Maniac's handling: sql-tests/hosts/view_state.py measures the memory of views without checkpoints.
+# Maniac's handling: sql-tests/tests/views/view_state.py measures the memory of views without
+# checkpoints.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

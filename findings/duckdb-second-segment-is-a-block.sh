@@ -2,7 +2,8 @@
 # In DuckDB 1.5.5, the first segment of a column in memory holds 2,048 rows, and the second takes a
 # whole block of 256 KiB. Seen with one BIGINT column: 18,432 bytes for 2,048 rows, and 280,576 bytes
 # for 2,049 rows as well as for 16,000. The memory of a small table thus says little about its rows.
-# Maniac's handling: sql-tests/hosts/view_state.py checks the stored rows of views beside their bytes.
+# Maniac's handling: sql-tests/tests/views/view_state.py checks the stored rows of views beside
+# their bytes.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -2,7 +2,7 @@
 # In moto 5.2.5's S3 server, concurrent requests `PUT` with `If-None-Match: *` can all succeed for
 # one key: the server checks the condition and then writes, without a lock. Amazon S3 lets one
 # succeed. A protocol that builds on conditional writes then loses an acknowledged write.
-# Maniac's handling: the tests start moto through sql-tests/hosts/s3_server.py.
+# Maniac's handling: the tests start moto through sql-tests/support/s3_server.py.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

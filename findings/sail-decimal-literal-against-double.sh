@@ -1,7 +1,7 @@
 #!/bin/sh
 # 1234567.5 is exact as a DOUBLE. Sail 0.7.2 nevertheless finds a DOUBLE of that value unequal to
 # the decimal literal, so a filter silently loses the row.
-# sql-tests/hosts/iceberg_rules.py therefore searches DOUBLE columns by ranges.
+# sql-tests/tests/lake/iceberg_rules.py therefore searches DOUBLE columns by ranges.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

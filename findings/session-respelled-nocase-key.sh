@@ -2,7 +2,7 @@
 # SQLite 3.54.1, through apsw: if an UPDATE changes only the case of a NOCASE primary key, the
 # session extension records an INSERT and an UPDATE of the key, and cannot apply that changeset to
 # an equal database. SQLite 3.55.0 records an INSERT and a DELETE, and applies them.
-# Maniac's test: sql-tests/slt/apply/respelled_keys.slt.
+# Maniac's test: sql-tests/slt/merge/apply_respelled_keys.slt.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

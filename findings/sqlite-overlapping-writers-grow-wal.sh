@@ -3,8 +3,8 @@
 # restarts only if no commit has arrived since a checkpoint began. With three nonstop writers and a
 # disk that takes 100 ms to sync, one of them commits during each automatic checkpoint. One writer's
 # WAL stays near 1,000 pages.
-# Maniac's handling: `overlapping_writers` in sql-tests/hosts/followed_files.py does not sync, so that
-# it measures only the growth that the capture causes.
+# Maniac's handling: `overlapping_writers` in sql-tests/tests/follow/followed_files.py does not
+# sync, so that it measures only the growth that the capture causes.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -2,7 +2,7 @@
 # sqlite-vec 0.1.9 on SQLite 3.54.1: the table that holds the vectors is not marked as a shadow
 # table, unlike the module's other tables. Its column `rowid` is not an alias of the rowid, yet the
 # module finds its blobs by rowid. A copy with equal column values therefore cannot be read.
-# Maniac's test: sql-tests/orms/vectors.py.
+# Maniac's test: sql-tests/tests/languages/orms/vectors.py.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

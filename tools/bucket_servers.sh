@@ -1,6 +1,7 @@
 #!/bin/sh
-# Runs sql-tests/hosts/bucket_server.py against four S3 servers and Azurite (Azure Blob Storage).
-# `install` only installs the servers. Those that are not on the PATH come from conda-forge and npm.
+# Runs sql-tests/tests/remote/bucket_server.py against four S3 servers and Azurite (Azure Blob
+# Storage). `install` only installs the servers. Those that are not on the PATH come from
+# conda-forge and npm.
 set -eu
 cd "$(dirname "$0")/.."
 hosts=$PWD/.venv/hosts
@@ -19,6 +20,6 @@ command -v azurite-blob >/dev/null ||
 [ "${1:-}" != install ] || exit 0
 
 for server in minio versioned_minio garage rclone seaweedfs azurite; do
-    NODE_PATH=$hosts/azurite/node_modules PYTHONPATH=$hosts/s3 \
-        .venv/bin/python sql-tests/hosts/bucket_server.py "$PWD/dist/maniac" $server
+    NODE_PATH=$hosts/azurite/node_modules PYTHONPATH=$PWD/sql-tests/support:$hosts/s3 \
+        .venv/bin/python sql-tests/tests/remote/bucket_server.py "$PWD/dist/maniac" $server
 done

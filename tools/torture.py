@@ -88,7 +88,8 @@ MINIO = ROOT / ".venv/hosts/minio"
 INSTALL_MINIO = f"test -x '{MINIO}/bin/minio' || micromamba create -q -y -p '{MINIO}' -c conda-forge minio-server=2025.01.20"
 ICEBERG_RULES = (
     """directory=$(mktemp -d) && trap 'rm -rf "$directory"' EXIT && cd "$directory" && """
-    f"'{ROOT}/.venv/bin/python' '{ROOT}/sql-tests/hosts/iceberg_rules.py' '{ROOT}/dist/maniac'"
+    f"PYTHONPATH='{ROOT}/sql-tests/support' "
+    f"'{ROOT}/.venv/bin/python' '{ROOT}/sql-tests/tests/lake/iceberg_rules.py' '{ROOT}/dist/maniac'"
 )
 COPY_ALL = (
     "cargo build --locked --workspace --lib --features maniac-disk/sim,maniac-sink/copy-all"
@@ -123,8 +124,8 @@ SUITES = {
     "small_merge_matrices": tests("oracle", "merge_matrix::(fts|rtree|foreign_keys)", max_scale=2, STRIDE=3),
     "faults_of_many_writers": tests("torture", "faults_of_many_writers::", ROUNDS=24),
     "faults_of_several": tests("torture", "faults_of_several::"),
-    "apsw": Suite(".venv/bin/python sql-tests/hosts/outside_suites.py apsw", ["tools/setup.sh suites"], {}, 1),
-    "django": Suite("${MANIAC_PYTHON:-/usr/bin/python3} sql-tests/hosts/outside_suites.py django", ["tools/setup.sh suites"], {}, 1),
+    "apsw": Suite(".venv/bin/python sql-tests/tests/languages/outside_suites.py apsw", ["tools/setup.sh suites"], {}, 1),
+    "django": Suite("${MANIAC_PYTHON:-/usr/bin/python3} sql-tests/tests/languages/outside_suites.py django", ["tools/setup.sh suites"], {}, 1),
     "kill_nine": sql("kill_nine::", ROUNDS=50),
     "schema_steps": sql("schema_steps::", max_scale=1, STEPS=60),
     "schema_merges": sql("schema_merges::", CASES=60),

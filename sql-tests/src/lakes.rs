@@ -176,7 +176,7 @@ fn start_s3() -> io::Result<Server> {
         return start_s3s_fs(&program.to_string_lossy(), port);
     }
     let root = workspace_root();
-    let shell = "PYTHONPATH=\"$1/.venv/hosts/s3\" \"$1/.venv/bin/python\" \"$1/sql-tests/hosts/s3_server.py\" \"$2\" 2>/dev/null";
+    let shell = "PYTHONPATH=\"$1/.venv/hosts/s3\" \"$1/.venv/bin/python\" \"$1/sql-tests/support/s3_server.py\" \"$2\" 2>/dev/null";
     let child = guarded(shell, &[&root.to_string_lossy(), &port.to_string()])?;
     let address = format!("127.0.0.1:{port}");
     eventually(|| make_bucket(&address).map_err(|error| error.to_string()))?;

@@ -1,6 +1,8 @@
 //! DuckDB inside Python, in the versions that `make setup` puts under `.venv/hosts/`: for what
 //! needs several connections in one process, and for hosts' own ways to close and end.
 
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
 use std::process::{Command, Output};
 
 use tempfile::TempDir;
@@ -114,26 +116,48 @@ pub fn prints(output: &Output, expected: &str) {
     assert_eq!((stdout.trim(), stderr.trim()), (expected, ""));
 }
 
-/// Runs a program of `hosts/` for each case, in a directory of its own, with the SQLite extension
-/// and the case as its arguments.
+/// Runs a Python program once for each case, each time in a new directory.
+///
+/// `program` is a path below `sql-tests/tests/`. Its arguments are the SQLite extension and the
+/// case, and it can import the libraries in `sql-tests/support/`.
 pub fn run_cases(program: &str, cases: &[&str]) {
     run_cases_with(program, cases, &[]);
 }
 
 /// Like [`run_cases`], with more environment variables.
-pub fn run_cases_with(program: &str, cases: &[&str], environment: &[(&str, &std::ffi::OsStr)]) {
+pub fn run_cases_with(program: &str, cases: &[&str], environment: &[(&str, &OsStr)]) {
     run_cases_in(&python(), program, cases, environment);
 }
 
 /// Like [`run_cases_with`], in another Python.
-pub fn run_cases_in(python: &std::path::Path, program: &str, cases: &[&str], environment: &[(&str, &std::ffi::OsStr)]) {
-    let failure = |case: &&str| {
+pub fn run_cases_in(python: &Path, program: &str, cases: &[&str], environment: &[(&str, &OsStr)]) {
+    let mut failures = String::new();
+    for case in cases {
         let directory = tempfile::tempdir().unwrap();
-        let mut python = Command::new(python);
-        python.arg(workspace_root().join("sql-tests/hosts").join(program)).envs(environment.iter().copied());
-        let output = python.arg(Tools::find().dist.join("maniac")).arg(case).current_dir(&directory).output().unwrap();
-        (!output.status.success()).then(|| format!("{case}: {}", String::from_utf8_lossy(&output.stderr)))
-    };
-    let failures: String = cases.iter().filter_map(failure).collect();
+        let output = Command::new(python)
+            .arg(workspace_root().join("sql-tests/tests").join(program))
+            .arg(Tools::find().sqlite_extension())
+            .arg(case)
+            .envs(environment.iter().copied())
+            .env("PYTHONPATH", module_path(environment))
+            .current_dir(&directory)
+            .output()
+            .unwrap();
+        if !output.status.success() {
+            failures += &format!("{case}: {}", String::from_utf8_lossy(&output.stderr));
+        }
+    }
     assert!(failures.is_empty(), "{failures}");
+}
+
+/// Returns a `PYTHONPATH` with the tests' libraries, followed by the one in `environment`.
+fn module_path(environment: &[(&str, &OsStr)]) -> OsString {
+    let mut path = workspace_root().join("sql-tests/support").into_os_string();
+    for (name, value) in environment {
+        if *name == "PYTHONPATH" {
+            path.push(":");
+            path.push(value);
+        }
+    }
+    path
 }

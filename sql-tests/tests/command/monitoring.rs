@@ -1,36 +1,36 @@
-//! Metrics, health and the dashboard. The cases are in `hosts/monitoring.py` and `dashboard.py`.
+//! Metrics, health and the dashboard. The cases are in `monitoring.py` and `dashboard.py`.
 
 use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases, run_cases_with};
 
 #[test]
 fn smoke_metrics_and_health_follow_the_mirrors() {
-    run_cases("monitoring.py", &["mirror_metrics", "mirror_health"]);
+    run_cases("command/monitoring.py", &["mirror_metrics", "mirror_health"]);
 }
 
 #[test]
 fn health_fails_while_a_backup_fails() {
-    run_cases("monitoring.py", &["service_health", "bucket_mirror_health"]);
+    run_cases("command/monitoring.py", &["service_health", "bucket_mirror_health"]);
 }
 
 #[test]
 fn health_fails_without_a_quorum() {
-    run_cases("monitoring.py", &["cluster_health"]);
+    run_cases("command/monitoring.py", &["cluster_health"]);
 }
 
 #[test]
 fn prometheus_scrapes_both_servers() {
     let cases = ["real_prometheus", "mirror_metrics", "mirror_health", "service_health", "cluster_health"];
-    run_cases_with("monitoring.py", &cases, &[("MANIAC_PROMTOOL", "1".as_ref())]);
+    run_cases_with("command/monitoring.py", &cases, &[("MANIAC_PROMTOOL", "1".as_ref())]);
 }
 
 #[test]
 fn clients_are_checked_and_limited() {
-    run_cases("monitoring.py", &["access", "abuse"]);
+    run_cases("command/monitoring.py", &["access", "abuse"]);
 }
 
 #[test]
 fn the_dashboard_works_in_chromium() {
-    run_cases("dashboard.py", &["pages"]);
+    run_cases("command/dashboard.py", &["pages"]);
 }
 
 #[test]

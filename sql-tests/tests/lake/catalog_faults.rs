@@ -1,8 +1,8 @@
-//! A catalog in PostgreSQL that fails. The cases are in `hosts/catalog_faults.py`.
+//! A catalog in PostgreSQL that fails. The cases are in `catalog_faults.py`.
 
 use maniac_sql_tests::python::run_cases;
 
-const PROGRAM: &str = "catalog_faults.py";
+const PROGRAM: &str = "lake/catalog_faults.py";
 
 #[test]
 fn random_statements_are_cut() {

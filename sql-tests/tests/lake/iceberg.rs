@@ -1,10 +1,10 @@
-//! Publishing to Iceberg. The cases are in `hosts/iceberg_rules.py` and `iceberg_lifecycle.py`.
+//! Publishing to Iceberg. The cases are in `iceberg_rules.py` and `iceberg_lifecycle.py`.
 
 use maniac_sql_tests::lakes::{Lake, s3};
 use maniac_sql_tests::python::run_cases_in;
 use maniac_sql_tests::{Tools, workspace_root};
 
-const LIFECYCLE: &str = "iceberg_lifecycle.py";
+const LIFECYCLE: &str = "lake/iceberg_lifecycle.py";
 
 fn run_cases(program: &str, cases: &[&str]) {
     run_cases_with(program, cases, &[]);
@@ -23,7 +23,7 @@ fn maintain_in(lake: Lake, endpoint: Option<&str>) {
 
 #[test]
 fn pyiceberg_and_sail_read_what_sqlite_has() {
-    run_cases("iceberg_rules.py", &["readers"]);
+    run_cases("lake/iceberg_rules.py", &["readers"]);
 }
 
 #[test]

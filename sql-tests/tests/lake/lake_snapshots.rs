@@ -1,8 +1,8 @@
-//! Every kept snapshot equals SQLite at its version. The cases are in `hosts/lake_snapshots.py`.
+//! Every kept snapshot equals SQLite at its version. The cases are in `lake_snapshots.py`.
 
 use maniac_sql_tests::python::run_cases;
 
-const PROGRAM: &str = "lake_snapshots.py";
+const PROGRAM: &str = "lake/lake_snapshots.py";
 
 #[test]
 fn smoke_random_history_in_duckdb() {

@@ -23,7 +23,7 @@ fn reopen(statements: &str) {
         let _over = SetOnDrop(&is_over);
         for package in ["duckdb1", "duckdb2"] {
             let mut node = node();
-            node.arg("--expose-gc").arg(workspace_root().join("sql-tests/hosts/duckdb_reopen.js")).arg(package);
+            node.arg("--expose-gc").arg(workspace_root().join("sql-tests/tests/languages/duckdb_reopen.js")).arg(package);
             node.arg(Tools::find().duckdb_extension()).arg(statements).current_dir(&directory);
             prints(&node.output().unwrap(), "0,1,2,3,4,5,6,7,8,9");
         }
@@ -50,7 +50,7 @@ fn an_instance_without_connections_keeps_its_mirrors() {
     let host = Host::new();
     for package in ["duckdb1", "duckdb2"] {
         let mut node = node();
-        node.arg(workspace_root().join("sql-tests/hosts/duckdb_idle.js"))
+        node.arg(workspace_root().join("sql-tests/tests/languages/duckdb_idle.js"))
             .arg(package)
             .arg(Tools::find().duckdb_extension());
         prints(&node.current_dir(&host.directory).output().unwrap(), "Streaming");

@@ -16,7 +16,7 @@ fn run(directory: &Path, script: &str, arguments: &[&str]) -> String {
 fn run_in(python: impl AsRef<std::ffi::OsStr>, directory: &Path, script: &str, arguments: &[&str]) -> String {
     let root = workspace_root();
     let output = Command::new(python)
-        .arg(root.join("sql-tests/orms").join(script))
+        .arg(root.join("sql-tests/tests/languages/orms").join(script))
         .args(arguments)
         .current_dir(directory)
         .env("PYTHONPATH", format!("{0}/orms:{0}/wagtail", root.join(".venv/hosts").display()))
@@ -135,7 +135,7 @@ fn sqlite_vec_is_merged_exactly_and_left_out_of_mirrors() {
 
 #[test]
 fn mirrors_of_virtual_tables_equal_their_modules() {
-    run_cases("virtual_tables.py", &["store", "file", "lake"]);
+    run_cases("languages/virtual_tables.py", &["store", "file", "lake"]);
 }
 
 #[test]

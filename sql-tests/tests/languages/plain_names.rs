@@ -29,7 +29,7 @@ fn prints(host: &mut Command, expected: &str) {
 }
 
 fn script(name: &str) -> PathBuf {
-    workspace_root().join("sql-tests/hosts").join(name)
+    workspace_root().join("sql-tests/tests/languages").join(name)
 }
 
 /// An interpreter that has SQLite: the one on the search path, or the system's.

@@ -1,5 +1,5 @@
 //! Four branches write to their own rows and merge each other at random, beside garbage collection.
-//! A merge must give each row its newest value on either branch. `hosts/merge_identities.py` has
+//! A merge must give each row its newest value on either branch. `merge_identities.py` has
 //! the graphs with renumbered rows.
 
 use std::collections::BTreeMap;
@@ -91,15 +91,15 @@ fn documents_get_their_newest_values() {
 
 #[test]
 fn renumbered_rows_keep_their_edits_and_references() {
-    run_cases("merge_identities.py", &["graphs", "branch_of_a_clone"]);
+    run_cases("merge/merge_identities.py", &["graphs", "branch_of_a_clone"]);
 }
 
 #[test]
 fn several_bases_are_merged_into_one() {
-    run_cases("merge_identities.py", &["conflicting_bases", "migrated_bases", "unmergeable_bases"]);
+    run_cases("merge/merge_identities.py", &["conflicting_bases", "migrated_bases", "unmergeable_bases"]);
 }
 
 #[test]
 fn a_reused_id_is_another_row() {
-    run_cases("merge_identities.py", &["reused_ids", "reused_ids_without_log", "incomplete_index", "contested_graphs"]);
+    run_cases("merge/merge_identities.py", &["reused_ids", "reused_ids_without_log", "incomplete_index", "contested_graphs"]);
 }

@@ -1,5 +1,5 @@
 //! Values stay in their columns through random renames and merges. The histories are made by
-//! `hosts/renamed_columns.py`.
+//! `renamed_columns.py`.
 
 use maniac_sql_tests::number;
 use maniac_sql_tests::python::run_cases;
@@ -8,5 +8,5 @@ use maniac_sql_tests::python::run_cases;
 fn no_value_comes_into_another_column() {
     let first = number("MANIAC_SEED", 1);
     let last = first + number("MANIAC_CASES", 60) - 1;
-    run_cases("renamed_columns.py", &[&format!("{first}-{last}")]);
+    run_cases("merge/renamed_columns.py", &[&format!("{first}-{last}")]);
 }

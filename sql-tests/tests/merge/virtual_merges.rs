@@ -421,7 +421,7 @@ fn merged_indexes_are_sound_and_hold_what_the_model_says() {
 #[test]
 fn search_indexes_follow_their_rows() {
     maniac_sql_tests::python::run_cases(
-        "searches.py",
+        "merge/searches.py",
         &["devices", "computed_by_the_application", "unusual_triggers", "cost"],
     );
 }

@@ -3,7 +3,7 @@
 use maniac_sql_tests::python::{run_cases, run_cases_in};
 use maniac_sql_tests::workspace_root;
 
-const PROGRAM: &str = "column_values.py";
+const PROGRAM: &str = "mirror/column_values.py";
 
 #[test]
 fn untyped_numbers_compare_and_sum_as_numbers() {
@@ -32,5 +32,5 @@ fn a_masked_column_is_protected_like_an_excluded_one() {
 
 #[test]
 fn geometries_from_gdal_arrive_as_wkb() {
-    run_cases_in(&workspace_root().join(".venv/bin/python"), "geopackages.py", &["layers"], &[]);
+    run_cases_in(&workspace_root().join(".venv/bin/python"), "mirror/geopackages.py", &["layers"], &[]);
 }

@@ -46,6 +46,6 @@ fn secondary_indexes_serve_lookups_beside_old_readers_and_after_crashes() {
         let host = workspace_root().join(".venv/hosts").join(version);
         let count = if version == VERSIONS[0] { 3 } else { 2 };
         let cases: Vec<_> = sample(count, ["schema_changes", "readers_without_a_mirror", "evolutions"]).collect();
-        run_cases_with("indexes.py", &cases, &[("PYTHONPATH", host.as_os_str())]);
+        run_cases_with("mirror/indexes.py", &cases, &[("PYTHONPATH", host.as_os_str())]);
     }
 }

@@ -1,8 +1,8 @@
-//! A consumer equals its source, or fails with the way out. See `hosts/source_events.py`.
+//! A consumer equals its source, or fails with the way out. See `source_events.py`.
 
 use maniac_sql_tests::python::run_cases;
 
-const PROGRAM: &str = "source_events.py";
+const PROGRAM: &str = "mirror/source_events.py";
 
 #[test]
 fn smoke_a_restored_bucket_is_not_spliced() {

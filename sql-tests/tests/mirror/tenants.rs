@@ -1,25 +1,25 @@
-//! `maniac_attach_all`. The cases are in `hosts/tenants.py`.
+//! `maniac_attach_all`. The cases are in `tenants.py`.
 
 use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases};
 
 #[test]
 fn tenants_are_attached_and_combined() {
-    run_cases("tenants.py", &["stores", "mappings", "combined_rows", "branches", "neighbours", "errors", "restart"]);
+    run_cases("mirror/tenants.py", &["stores", "mappings", "combined_rows", "branches", "neighbours", "errors", "restart"]);
 }
 
 #[test]
 fn idle_stores_are_closed_and_reopened() {
-    run_cases("tenants.py", &["many_stores"]);
+    run_cases("mirror/tenants.py", &["many_stores"]);
 }
 
 #[test]
 fn idle_files_are_closed_and_reopened() {
-    run_cases("tenants.py", &["many_files"]);
+    run_cases("mirror/tenants.py", &["many_files"]);
 }
 
 #[test]
 fn random_tenants_equal_sqlite() {
-    run_cases("tenants.py", &["simulation"]);
+    run_cases("mirror/tenants.py", &["simulation"]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Weeks of operation under an accelerated clock. The cases are in `hosts/ageing.py`.
+//! Weeks of operation under an accelerated clock. The cases are in `ageing.py`.
 
 use maniac_sql_tests::python::run_cases;
 
@@ -6,7 +6,7 @@ use maniac_sql_tests::python::run_cases;
 #[ignore = "it takes several minutes; `make torture` runs it"]
 fn stores_and_buckets_level_off() {
     run_cases(
-        "ageing.py",
+        "store/ageing.py",
         &["store_and_bucket", "followed_file", "short_connections", "cluster_node", "frequent_checkpoints"],
     );
 }
@@ -14,5 +14,5 @@ fn stores_and_buckets_level_off() {
 #[test]
 #[ignore = "it takes several minutes; `make torture` runs it"]
 fn tiers_level_off() {
-    run_cases("ageing.py", &["tiers", "idle_tiers"]);
+    run_cases("store/ageing.py", &["tiers", "idle_tiers"]);
 }

@@ -62,5 +62,5 @@ fn serving_ends() {
 
 #[test]
 fn merges_and_changesets_are_whole_or_undone() {
-    run_cases("interrupted_merges.py", &["merged", "applied", "applied_in_a_transaction"]);
+    run_cases("store/interrupted_merges.py", &["merged", "applied", "applied_in_a_transaction"]);
 }

@@ -1,9 +1,9 @@
 //! Shared caches, connections without locks, plain files beside stores. The cases are in
-//! `hosts/other_openers.py`.
+//! `other_openers.py`.
 
 use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn other_openers_cannot_corrupt_a_store() {
-    run_cases("other_openers.py", &["shared_cache", "no_locks", "locks_of_a_plain_file", "import_that_waits"]);
+    run_cases("store/other_openers.py", &["shared_cache", "no_locks", "locks_of_a_plain_file", "import_that_waits"]);
 }

@@ -178,7 +178,7 @@ fn views_match_their_queries() {
 
 /// Runs `script` after the oracle, with these Python statements before it.
 fn compare_in(version: &str, settings: &str, script: &str) {
-    let script = format!("{}\n{settings}\n{script}", include_str!("../../hosts/view_oracle.py"));
+    let script = format!("{}\n{settings}\n{script}", include_str!("view_oracle.py"));
     prints(&Host::new().python(version, &script), "compared");
 }
 
@@ -209,23 +209,23 @@ fn with_recomputations(settings: &str) -> String {
 
 #[test]
 fn composed_views_match_with_recomputed_steps() {
-    compare_in(WITH_DUCKLAKE, &with_recomputations("LAKE = False"), include_str!("../../hosts/composed_views.py"));
+    compare_in(WITH_DUCKLAKE, &with_recomputations("LAKE = False"), include_str!("composed_views.py"));
 }
 
 #[test]
 fn work_follows_what_has_changed() {
-    compare_in(WITH_DUCKLAKE, "IN_MEMORY = True", include_str!("../../hosts/view_costs.py"));
-    compare_in(VERSIONS[2], "IN_MEMORY = False", include_str!("../../hosts/view_costs.py"));
+    compare_in(WITH_DUCKLAKE, "IN_MEMORY = True", include_str!("view_costs.py"));
+    compare_in(VERSIONS[2], "IN_MEMORY = False", include_str!("view_costs.py"));
 }
 
 #[test]
 fn a_database_closes_while_views_are_planned() {
-    compare_in(WITH_DUCKLAKE, "", include_str!("../../hosts/view_closing.py"));
+    compare_in(WITH_DUCKLAKE, "", include_str!("view_closing.py"));
 }
 
 fn compare_state(version: &str, target: &str, commits: u64, views: &[&str]) {
     let settings = format!("TARGET, COMMITS, NAMES = '{target}', {commits}, {views:?}");
-    compare_in(version, &settings, include_str!("../../hosts/view_state.py"));
+    compare_in(version, &settings, include_str!("view_state.py"));
 }
 
 #[test]
@@ -244,44 +244,44 @@ fn state_in_a_file_or_a_lake_is_bounded() {
 #[test]
 #[ignore = "the random views cover this version too; `make torture` runs it"]
 fn composed_views_match_in_the_newest_duckdb() {
-    compare_in(VERSIONS[2], "LAKE = False", include_str!("../../hosts/composed_views.py"));
+    compare_in(VERSIONS[2], "LAKE = False", include_str!("composed_views.py"));
 }
 
 #[test]
 fn a_lake_waits_while_the_default_order_is_descending() {
-    compare_in(WITH_DUCKLAKE, "", include_str!("../../hosts/view_sort_settings.py"));
+    compare_in(WITH_DUCKLAKE, "", include_str!("view_sort_settings.py"));
 }
 
 #[test]
 #[ignore = "it repeats a test in another configuration; `make torture` runs it"]
 fn composed_views_match_natively() {
-    compare_in(WITH_DUCKLAKE, "LAKE = False", include_str!("../../hosts/composed_views.py"));
+    compare_in(WITH_DUCKLAKE, "LAKE = False", include_str!("composed_views.py"));
 }
 
 #[test]
 #[ignore = "it takes a minute; `make torture` runs it"]
 fn composed_views_match_in_a_lake() {
-    compare_in(WITH_DUCKLAKE, "LAKE = True", include_str!("../../hosts/composed_views.py"));
-    compare_in(WITH_DUCKLAKE, &with_recomputations("LAKE = True"), include_str!("../../hosts/composed_views.py"));
-    compare_in(WITH_DUCKLAKE, "LAKE = True", include_str!("../../hosts/view_lifecycle.py"));
+    compare_in(WITH_DUCKLAKE, "LAKE = True", include_str!("composed_views.py"));
+    compare_in(WITH_DUCKLAKE, &with_recomputations("LAKE = True"), include_str!("composed_views.py"));
+    compare_in(WITH_DUCKLAKE, "LAKE = True", include_str!("view_lifecycle.py"));
 }
 
 #[test]
 fn steps_survive_the_life_of_a_mirror_in_the_newest_duckdb() {
-    compare_in(VERSIONS[2], "LAKE = False", include_str!("../../hosts/view_lifecycle.py"));
+    compare_in(VERSIONS[2], "LAKE = False", include_str!("view_lifecycle.py"));
 }
 
 #[test]
 fn time_windows_follow_the_clock() {
     for (version, lake) in sample(1, [(WITH_DUCKLAKE, "False"), (WITH_DUCKLAKE, "True"), (VERSIONS[2], "False")]) {
-        compare_in(version, &format!("LAKE = {lake}"), include_str!("../../hosts/view_clock.py"));
+        compare_in(version, &format!("LAKE = {lake}"), include_str!("view_clock.py"));
     }
 }
 
 #[test]
 fn wide_tables_equal_the_pivot_of_sqlite() {
     for settings in sample(1, ["LAKE = False", "LAKE = True"]) {
-        compare_in(WITH_DUCKLAKE, settings, include_str!("../../hosts/view_pivot.py"));
+        compare_in(WITH_DUCKLAKE, settings, include_str!("view_pivot.py"));
     }
 }
 
@@ -293,7 +293,7 @@ fn compare_benchmark(version: &str, (benchmark, scale, accepted): (&str, f64, u3
     compare_in(
         version,
         &settings,
-        concat!(include_str!("../../hosts/tpc.py"), include_str!("../../hosts/tpc_views.py")),
+        concat!(include_str!("../../support/tpc.py"), include_str!("tpc_views.py")),
     );
 }
 

@@ -1,4 +1,4 @@
-//! The query router. The cases are in `hosts/routing.py` and `hosts/routed_*.py`.
+//! The query router. The cases are in `routing.py` and `routed_*.py`.
 
 use maniac_sql_tests::Tools;
 use maniac_sql_tests::python::{VERSIONS, WITH_DUCKLAKE, run_cases_in};
@@ -13,55 +13,55 @@ fn run(duckdb: &str, program: &str, cases: &[&str]) {
 
 #[test]
 fn large_queries_run_in_the_mirror_with_sqlites_result() {
-    run(WITH_DUCKLAKE, "routing.py", &["decisions", "results", "connection_state", "command", "encryption"]);
+    run(WITH_DUCKLAKE, "views/routing.py", &["decisions", "results", "connection_state", "command", "encryption"]);
 }
 
 #[test]
 fn reports_are_exact_and_slow_ones_return_to_sqlite() {
-    run(WITH_DUCKLAKE, "routing.py", &["money", "everyday_reports", "slow_queries"]);
+    run(WITH_DUCKLAKE, "views/routing.py", &["money", "everyday_reports", "slow_queries"]);
 }
 
 #[test]
 fn generated_reports_are_routed() {
     run(
         WITH_DUCKLAKE,
-        "routed_reports.py",
+        "views/routed_reports.py",
         &["time_grains", "ties", "ordered_sums", "low_estimates", "peewee_functions"],
     );
 }
 
 #[test]
 fn queries_see_their_version_in_the_newest_duckdb() {
-    run(VERSIONS[2], "routing.py", &["snapshots", "changes", "concurrent_writers"]);
+    run(VERSIONS[2], "views/routing.py", &["snapshots", "changes", "concurrent_writers"]);
 }
 
 #[test]
 fn queries_survive_the_end_of_a_mirror() {
-    run(WITH_DUCKLAKE, "routing.py", &["outages", "forks", "invalid_requests", "interrupts", "idle_mirrors"]);
+    run(WITH_DUCKLAKE, "views/routing.py", &["outages", "forks", "invalid_requests", "interrupts", "idle_mirrors"]);
 }
 
 #[test]
 fn random_queries_agree_in_the_oldest_hosts() {
-    run(WITH_DUCKLAKE, "routed_queries.py", &["sqlite3"]);
+    run(WITH_DUCKLAKE, "views/routed_queries.py", &["sqlite3"]);
 }
 
 #[test]
 fn random_queries_agree_in_the_newest_hosts() {
-    run(VERSIONS[2], "routed_queries.py", &["apsw"]);
+    run(VERSIONS[2], "views/routed_queries.py", &["apsw"]);
 }
 
 #[test]
 fn random_queries_agree_in_lakes() {
-    run(WITH_DUCKLAKE, "routed_queries.py", &["apsw,lake", "apsw,tiered"]);
+    run(WITH_DUCKLAKE, "views/routed_queries.py", &["apsw,lake", "apsw,tiered"]);
 }
 
 #[test]
 fn django_reports_are_routed() {
-    run(WITH_DUCKLAKE, "routing.py", &["django_reports", "sqlalchemy_url", "node"]);
-    run(WITH_DUCKLAKE, "routed_reports.py", &["django_time_zones"]);
+    run(WITH_DUCKLAKE, "views/routing.py", &["django_reports", "sqlalchemy_url", "node"]);
+    run(WITH_DUCKLAKE, "views/routed_reports.py", &["django_time_zones"]);
 }
 
 #[test]
 fn other_users_get_no_answer_as_root() {
-    run(WITH_DUCKLAKE, "routing.py", &["other_users"]);
+    run(WITH_DUCKLAKE, "views/routing.py", &["other_users"]);
 }

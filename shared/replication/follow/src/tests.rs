@@ -1,5 +1,5 @@
-//! Tables of inputs for the readers of SQLite's files. `sql-tests/hosts/followed_logs.py` compares
-//! them with SQLite on random inputs.
+//! Tables of inputs for the readers of SQLite's files. `sql-tests/tests/follow/followed_logs.py`
+//! compares them with SQLite on random inputs.
 
 mod truncation_tests;
 

@@ -15,7 +15,7 @@ import sqlite3
 import sys
 import traceback
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "clients/python"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[4] / "clients/python"))
 import sqlite_maniac
 from sqlite_maniac._online import draft, engine, step
 

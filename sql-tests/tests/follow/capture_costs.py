@@ -204,7 +204,7 @@ def a_stuck_thread_is_reported():
 def an_interrupted_first_copy():
     """The process is killed, or fails, at the renames that make the first copy visible."""
     fill(create(), 18).close()
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", "renames.so", ROOT / "sql-tests/hosts/renames.c"], check=True)
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", "renames.so", ROOT / "sql-tests/support/renames.c"], check=True)
     for fault, step in ("KILL_AT_RENAME", int(os.environ.get("MANIAC_STRIDE", 3))), ("FAIL_FROM_RENAME", 3):
         for number in itertools.count(4, step):
             environment = os.environ | {"LD_PRELOAD": "./renames.so", fault: str(number)}

@@ -19,7 +19,7 @@ import time
 
 from polling import eventually
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "clients/python"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "clients/python"))
 import duckdb
 import sqlite_maniac
 
@@ -185,7 +185,7 @@ def sqlalchemy_url():
 
 def node():
     hosts, here = pathlib.Path(duckdb.__file__).parents[2] / "node", pathlib.Path(__file__).resolve()
-    shutil.copy(here.parents[2] / "clients/node/index.js", ".")
+    shutil.copy(here.parents[3] / "clients/node/index.js", ".")
     os.symlink(DIST, "lib")
     with attach():
         for driver in "node:sqlite", hosts / "node_modules/better-sqlite3":

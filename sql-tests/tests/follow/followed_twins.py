@@ -28,7 +28,7 @@ RUNS = 10 * int(os.environ.get("MANIAC_SCALE", 1))
 def run(number, modes, directory, states="", before_exit=lambda mode: None):
     """Returns the lines that one run prints, and the files that it leaves."""
     library, python = random.Random(f"{SEED} {number}").choice([("sqlite3", sys.executable), ("apsw", ROOT / ".venv/bin/python")])
-    command = [python, ROOT / "sql-tests/hosts/twin_application.py", library, f"{number} {SEED}", modes, states]
+    command = [python, ROOT / "sql-tests/tests/follow/twin_application.py", library, f"{number} {SEED}", modes, states]
     with subprocess.Popen(command, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         lines = []
         while not (line := process.stdout.readline()).startswith("end"):
@@ -41,7 +41,7 @@ def run(number, modes, directory, states="", before_exit=lambda mode: None):
 class DisturbedCapture:
     def __init__(self, prefix):
         self.command = [*prefix, MANIAC, "follow", "app.db"]
-        subprocess.run(["cc", "-shared", "-fPIC", "-o", "../stalls.so", ROOT / "sql-tests/hosts/stalls.c"], check=True)
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", "../stalls.so", ROOT / "sql-tests/tests/follow/stalls.c"], check=True)
         self.environments = itertools.cycle([os.environ | {"LD_PRELOAD": "../stalls.so"}, os.environ])
         self.start()
 

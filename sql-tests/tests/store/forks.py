@@ -178,7 +178,7 @@ def application():
 
 
 def gunicorn():
-    sys.path.append(str(pathlib.Path(__file__).parents[2] / ".venv/hosts/orms"))
+    sys.path.append(str(pathlib.Path(__file__).parents[3] / ".venv/hosts/orms"))
     from gunicorn.app.wsgiapp import run
 
     def request(_):

@@ -36,7 +36,7 @@ class Shop:
 
     def start(self, name):
         command = [*self.network.prefix(name), sys.executable, "-m", "gunicorn", "-w2", "-b:8000", f"--log-file={name}-web.log", "cluster_shop"]
-        environment = {**os.environ, "STORE": store(name), "PYTHONPATH": f"{ROOT}/.venv/hosts/orms:{ROOT}/sql-tests/hosts", "MANIAC_LOG": "off"}
+        environment = {**os.environ, "STORE": store(name), "PYTHONPATH": f"{ROOT}/.venv/hosts/orms:{ROOT}/sql-tests/tests/cluster", "MANIAC_LOG": "off"}
         self.servers[name] = subprocess.Popen(command, env=environment, start_new_session=True)
 
     def kill(self, name):

@@ -144,7 +144,7 @@ def small_history():
 
 
 def killed_at_each_step():
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", "kill.so", ROOT / "sql-tests/hosts/kill_at.c", "-ldl"], check=True)
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", "kill.so", ROOT / "sql-tests/tests/history/kill_at.c", "-ldl"], check=True)
     stride = int(os.environ.get("MANIAC_STRIDE", 5))
     for step in itertools.count(stride, stride):
         first = small_history()

@@ -100,7 +100,7 @@ def exact_versions():
 
 
 def the_shared_lake_from_another_directory():
-    recipes = (pathlib.Path(__file__).parents[2] / "docs/guides/recipes.md").read_text()
+    recipes = (pathlib.Path(__file__).parents[3] / "docs/guides/recipes.md").read_text()
     writer, reader = re.findall(r"ATTACH 'ducklake:sqlite:catalog[^;]*", recipes)
     shell = [f"{TOOLS}/duckdb", "-csv", "-noheader", "-c"]
     load = f"LOAD '{TOOLS}/ducklake.duckdb_extension'; LOAD '{TOOLS}/sqlite_scanner.duckdb_extension'"

@@ -205,7 +205,7 @@ def soak():
             stack.callback(process.terminate)
             return process
 
-        start(os.devnull, ROOT / ".venv/bin/python", ROOT / "sql-tests/hosts/s3_server.py", S3.rsplit(":")[-1])
+        start(os.devnull, ROOT / ".venv/bin/python", ROOT / "sql-tests/support/s3_server.py", S3.rsplit(":")[-1])
         s3 = boto3.client("s3", endpoint_url=S3, region_name="us-east-1")
         eventually(lambda: s3.create_bucket(Bucket="soak"), retried=Exception)
         posting, tracking = blog(stack.enter_context(applications.pocketbase())[1]), tracker(stack.enter_context(applications.gitea())[1])

@@ -14,7 +14,7 @@ import sys
 import tempfile
 import unittest
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 DIST = pathlib.Path(os.environ.get("MANIAC_DIST", ROOT / "dist"))
 SUITES = pathlib.Path(os.environ.get("MANIAC_SUITES", ROOT / ".venv/hosts/suites"))
 DJANGO_APPS = """

@@ -15,7 +15,7 @@ import subprocess
 import threading
 from urllib.parse import parse_qs, urlsplit
 
-from following import MANIAC, STORE, catch_up, connect, create, maniac, maniac_json, run_case, store, value
+from following import MANIAC, ROOT, STORE, catch_up, connect, create, maniac, maniac_json, run_case, store, value
 from monitored import request, scrape
 from polling import eventually
 
@@ -369,7 +369,7 @@ def a_killed_restore_resumes():
     with contextlib.closing(create()) as db:
         db.execute("INSERT INTO t VALUES (1, randomblob(500000))")
     maniac("follow", "app.db", "--remote", S3, "--once")
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", "renames.so", pathlib.Path(__file__).with_name("renames.c")], check=True)
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", "renames.so", ROOT / "sql-tests/support/renames.c"], check=True)
     command, number, code = ["restore", S3, "volume/app.db", "--if-missing"], 0, None
     while code != 0:
         os.mkdir("volume")
