@@ -108,6 +108,7 @@ verify: check test-hosts test ## run the checks and both tiers of tests
 
 lint: setup-check header-check ## check the format, the lints and the C header
 	.venv/bin/ruff check
+	.venv/bin/ruff format --check
 	@for w in $(WORKSPACES); do echo "fmt $$w"; cargo fmt --manifest-path $$w --all -- --check || exit 1; done
 	@for w in $(WORKSPACES); do echo "clippy $$w"; (cd $$(dirname $$w) && cargo clippy --workspace --all-targets --locked -- -D warnings) || exit 1; done
 
@@ -121,6 +122,7 @@ check: lint deny-tool proto-check ## also check the build without features, the 
 
 fix: setup-check ## format, and apply the fixes of clippy and ruff
 	.venv/bin/ruff check --fix-only
+	.venv/bin/ruff format
 	@for w in $(WORKSPACES); do cargo fmt --manifest-path $$w --all && \
 	    (cd $$(dirname $$w) && cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged) || exit 1; done
 
@@ -142,7 +144,7 @@ proto-check: proto-generate
 proto-generate:
 	@mkdir -p $(BUILD)/protogen
 	cargo run --locked --manifest-path tools/protogen/Cargo.toml -- $(PROTO)/raft.proto $(BUILD)/protogen
-	@rustfmt --edition 2024 --config-path rustfmt.toml $(BUILD)/protogen/maniac.rs
+	@rustfmt --edition 2024 $(BUILD)/protogen/maniac.rs
 
 bench: ## run every benchmark with a tenth of its work, into target/bench/quick/
 	MANIAC_BENCH_SCALE=10 bench/run.sh
